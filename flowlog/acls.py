@@ -170,7 +170,7 @@ class AclFilter(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """What the entries say about one access."""
+    """The ACLs' decision on one access."""
 
     acl: Acl | None
     """The entry that decides; None if none is about this principal, host and operation."""

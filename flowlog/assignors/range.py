@@ -1,4 +1,4 @@
-"""`range`: split each topic into contiguous ranges, in member order.
+"""The `range` partition assignor: splits each topic into contiguous ranges, in member order.
 
 Partition n of topics with the same partition count and subscribers goes to the same member.
 

@@ -1,4 +1,6 @@
-"""`flowlog`: keep partition p of a sub-topology's topics together, and move as little as possible.
+"""The `flowlog` partition assignor: keeps partition p of a sub-topology's topics together.
+
+It moves as little as possible.
 
 A *sub-topology* is a set of topics that have the same subscribers and are listed together in the
 group setting `consumer.topics.together`. Unlisted topics are grouped by partition count. Partition

@@ -1,4 +1,4 @@
-"""`uniform`: balance partition counts across members, with as few moves as possible.
+"""The `uniform` partition assignor: balances partition counts, with as few moves as possible.
 
 Where all members consume the same topics, their loads differ by one at most and a member loses
 only what is above its share. Where they do not, partitions are moved from members with more to

@@ -1,4 +1,6 @@
-"""Copies one partition up to the cut, in whole batches, and only what the last copy lacks.
+"""Backs up one partition up to the backup's end offset (the cut).
+
+It copies whole batches, and only what the last copy lacks.
 
 Offsets are dense when they are written. So a range without a gap has lost nothing to compaction,
 and may follow any earlier copy. A range with a gap may lack a tombstone or a marker that the earlier
@@ -87,7 +89,7 @@ def read_run(records: memoryview, offset: int, *, end_offset: int) -> Run | None
 
 @dataclass(slots=True)
 class Copying:
-    """What the copies of one backup share."""
+    """The shared context of one backup's partition copies."""
 
     store: ObjectStore
     on_bytes: Callable[[int], None]

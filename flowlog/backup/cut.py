@@ -1,4 +1,4 @@
-"""The cut: where every log of a cluster ended at one instant.
+"""A backup's cut: where every log of a cluster ended at one instant.
 
 All brokers are asked for their logs, round after round. Logs only grow, so if two rounds agree,
 there was an instant between them at which all logs were just so. The cut is then what a crash of all

@@ -40,7 +40,7 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class Pruned:
-    """What a prune removes: backups by number, and the files that no other needs."""
+    """The items that a prune removes: backups by number, and the files that no other needs."""
 
     numbers: list[int]
     file_count: int

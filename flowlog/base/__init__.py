@@ -1,1 +1,1 @@
-"""What the broker and the streams layer both build on. Each outside resource has one owner here."""
+"""Utilities for both the broker and the stream processor. Each outside resource has one owner here."""

@@ -1,4 +1,4 @@
-"""What a worker changes in its process: signal handlers and garbage collection.
+"""A worker's process-wide settings: signal handlers and garbage collection.
 
 A step may fork, as `multiprocessing` does. The child starts without these changes.
 """

@@ -1,4 +1,4 @@
-"""Where flowlog runs, so that a failure elsewhere is not reported as a bug."""
+"""Detects unsupported platforms, so that a failure there is not reported as a bug."""
 
 from __future__ import annotations
 

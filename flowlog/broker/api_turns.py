@@ -1,4 +1,4 @@
-"""`ApiTurns`: how long the requests of one API may hold the event loop, over all connections.
+"""Limits how long the requests of one API may hold the broker's event loop, over all connections.
 
 A connection limits its own turn. But hundreds of connections with one costly request each would
 still be served in one pass of the loop, while everybody else waits.

@@ -1,4 +1,4 @@
-"""What happens when a background task raises an error that it does not expect.
+"""Handles unexpected errors in the broker's background tasks.
 
 A task that is safe to repeat is started with `retrying`: the error is reported, and the broker goes
 on. Any other task stops the broker, whose next start recovers from the logs. Those are the tasks of

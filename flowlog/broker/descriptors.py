@@ -20,7 +20,7 @@ CONNECTIONS_MIN: Final = 8
 
 
 class DescriptorPlan(NamedTuple):
-    """How many log files and connections fit within the descriptor limit."""
+    """The numbers of log files and connections that fit within the descriptor limit."""
 
     open_files_max: int
     """Log files that one data directory keeps open."""

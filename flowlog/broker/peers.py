@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 
 
 class Address(NamedTuple):
-    """Where a node listens."""
+    """The address at which a node listens."""
 
     host: str
     port: int
@@ -54,7 +54,7 @@ class Address(NamedTuple):
 
 @dataclass(frozen=True)
 class Dialer:
-    """How this node connects to one kind of listener on the others."""
+    """The TLS and login with which this node connects to one kind of listener on the others."""
 
     tls: Tls | None = None
     login: SaslLogin | None = None

@@ -50,7 +50,7 @@ class _Sample:
 
 
 class _Usage:
-    """What one account has used lately, in one sample for each window."""
+    """One account's recent use of a quota, in one sample for each window."""
 
     __slots__ = ("_samples",)
 

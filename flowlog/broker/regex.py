@@ -90,7 +90,7 @@ def cached_pattern(pattern: str) -> Pattern:
 
 
 class StepBudget:
-    """How many steps may still be spent on matching names."""
+    """The remaining budget of steps for matching names."""
 
     def __init__(self, steps: int) -> None:
         self.left = steps

@@ -74,7 +74,10 @@ def stable_ranges(logs: LogAccess, parts: Collection[Partition]) -> dict[Partiti
 
 
 class ReadBounds:
-    """What is left to read. A caller that fetches by itself, as in whole batches, uses it alone."""
+    """The offset ranges that are left to read.
+
+    A caller that fetches by itself, as in whole batches, uses it alone.
+    """
 
     def __init__(
         self,

@@ -21,7 +21,7 @@ _SMALL_FETCHES: Final = {"max.partition.fetch.bytes": "32768", "fetch.wait.max.m
 
 
 class ClusterLogs(LogAccess):
-    """What a `BoundedReader` needs of a real cluster."""
+    """A `BoundedReader`'s access to a real cluster."""
 
     def __init__(
         self, cluster: Cluster, transport: str | None = None, *, committed_only: bool = True

@@ -29,7 +29,7 @@ _SOURCES: Final[Mapping[int, str]] = {
 
 
 class ResourceKind(Enum):
-    """What a setting belongs to."""
+    """The kind of resource that a setting belongs to."""
 
     TOPIC = "topic"
     BROKER = "broker"

@@ -1,4 +1,4 @@
-"""What brokers and librdkafka report, as errors that a person can act on.
+"""Converts the failures that brokers and librdkafka report to errors that a person can act on.
 
 `refusal` and `client_error` make a `ClientError` with a stable code, a hint and a command to try.
 `KafkaError` and `KafkaException` of confluent-kafka stay inside this package.

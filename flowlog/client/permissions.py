@@ -1,4 +1,4 @@
-"""What a request needs from the ACLs, and the commands that grant it."""
+"""The ACL permissions that a client's request needs, and the commands that grant them."""
 
 from __future__ import annotations
 

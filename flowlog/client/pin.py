@@ -15,7 +15,10 @@ OLD_BROKER: Final = "a broker is older than Kafka 2.5"
 
 
 class ClusterPin:
-    """What the clients of one worker or connection share. The first broker that responds decides."""
+    """The cluster identity that the clients of one worker or connection share.
+
+    The first broker that responds decides.
+    """
 
     def __init__(self, cluster_id: str | None = None) -> None:
         self.cluster_id = cluster_id

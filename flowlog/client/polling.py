@@ -1,4 +1,4 @@
-"""What the two readers of partitions have in common: flowlog's own, and librdkafka's."""
+"""The common interface of the two partition readers: flowlog's own, and librdkafka's."""
 
 from __future__ import annotations
 

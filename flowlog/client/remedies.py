@@ -11,7 +11,7 @@ from typing import Final
 
 
 class Remedy(Enum):
-    """What a client does about a failed request. `Brokers.recover` applies it."""
+    """A client's reaction to a failed request. `Brokers.recover` applies it."""
 
     RETRY = auto()
     REFRESH = auto()

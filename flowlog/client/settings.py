@@ -1,4 +1,4 @@
-"""How to reach a cluster: addresses, librdkafka properties, a time limit; and librdkafka's log.
+"""A client's settings: addresses, librdkafka properties, a time limit; and librdkafka's log.
 
 librdkafka prints connection failures to standard error several times a second; here they go to
 the logger `flowlog.client.librdkafka` instead.

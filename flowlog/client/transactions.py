@@ -59,7 +59,7 @@ class ProducerState(NamedTuple):
 
 
 class Filters(NamedTuple):
-    """Which transactional ids are wanted; empty or None: all."""
+    """Filters on transactional ids; empty or None: all."""
 
     states: tuple[str, ...] = ()
     producer_ids: tuple[int, ...] = ()

@@ -1,4 +1,4 @@
-"""Which settings are secret, and how a secret is read from a file."""
+"""Recognizes secret settings, and reads secrets from files."""
 
 from __future__ import annotations
 

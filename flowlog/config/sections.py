@@ -83,7 +83,7 @@ def worker_settings(file: ConfigFile, given: WorkerSettings) -> WorkerSettings:
 
 @dataclass(frozen=True, slots=True)
 class HttpSettings:
-    """How HTTP ports are protected, and how they are reached. Empty values are not set."""
+    """The settings for protecting and reaching HTTP ports. Empty values are not set."""
 
     token: str = field(default="", repr=False)
     token_file: str = ""

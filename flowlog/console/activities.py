@@ -1,4 +1,7 @@
-"""What the apps' workers report. It is read when a page asks, and shared between pages."""
+"""Web console: the activity that the apps' workers report.
+
+It is read when a page asks, and shared between pages.
+"""
 
 from __future__ import annotations
 

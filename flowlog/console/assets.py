@@ -1,4 +1,4 @@
-"""Serves the files of `static/` from memory, compressed."""
+"""Web console: serves the files of `static/` from memory, compressed."""
 
 from __future__ import annotations
 

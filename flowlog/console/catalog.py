@@ -1,4 +1,7 @@
-"""The cluster's brokers, topics and partitions. Reading them all is costly, so they are shared."""
+"""Web console: the cluster's brokers, topics and partitions.
+
+Reading them all is costly, so they are shared.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the routes of one console share for one person."""
+"""Web console: the clients, caches and sampler that all routes share for one person."""
 
 from __future__ import annotations
 

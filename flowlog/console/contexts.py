@@ -1,4 +1,4 @@
-"""One `Context` for each person, so that nobody gets an answer from another person's cache."""
+"""Web console: one `Context` for each person, so that nobody gets an answer from another person's cache."""
 
 from __future__ import annotations
 

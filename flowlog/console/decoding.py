@@ -1,4 +1,4 @@
-"""How the console shows a record's bytes. Pages, the search and downloads all use it."""
+"""Web console: decodes a record's bytes for display. Pages, the search and downloads all use it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Turns plain functions into routes: parameters, a thread, a time limit, JSON, and errors.
+"""Web console. Turns plain functions into routes: parameters, a thread, a time limit, JSON, and errors.
 
 A function takes the `Context`, then its parameters by name. Their annotations say what is valid.
 A function that changes something returns a `Change`, so that the page can ask first.

@@ -1,4 +1,4 @@
-"""The last hour of some numbers that are sampled together. Pure, and not thread-safe."""
+"""Web console: the last hour of some numbers that are sampled together. Pure, and not thread-safe."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Counts the records in ranges of offsets, without transaction markers, on any Kafka cluster.
+"""Web console: counts the records in ranges of offsets, without transaction markers, on any Kafka cluster.
 
 The leader tells whether a partition has transactional producers. Only then are its batches fetched,
 within a budget, and only their headers are looked at.

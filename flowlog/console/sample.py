@@ -1,4 +1,4 @@
-"""One look at a cluster: its replicas, the rate of each topic, and how far each group is."""
+"""Web console. One look at a cluster: its replicas, the rate of each topic, and how far each group is."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ UNREADABLE_WHY: Final = "the coordinator is changing, or this login may not desc
 
 
 class Lag(NamedTuple):
-    """How far a group is behind; see `Unread`. None means unknown."""
+    """A group's lag; see `Unread`. None means unknown."""
 
     lag: int | None = None
     lag_seconds: float | None = None

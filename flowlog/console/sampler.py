@@ -1,4 +1,4 @@
-"""The one thread that watches the cluster for all open pages, while someone has looked lately."""
+"""Web console: the one thread that watches the cluster for all open pages, while someone has looked lately."""
 
 from __future__ import annotations
 

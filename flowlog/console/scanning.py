@@ -1,4 +1,4 @@
-"""Finds a page of records in a topic, forwards or backwards, in a bounded time.
+"""Web console: finds a page of records in a topic, forwards or backwards, in a bounded time.
 
 A log can only be read forwards. So each partition is read in windows, which grow while they are
 quick and find too little. A scan returns the ranges that are left, and the next one continues there:

@@ -1,4 +1,7 @@
-"""Requests to the HTTP port of an app's worker. The routes are those of `queries/http_routes`."""
+"""Web console: requests to the HTTP port of an app's worker.
+
+The routes are those of `queries/http_routes`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The results so far, collected from the app's topics and tables. Pure.
+"""Flights demo: the results so far, collected from the app's topics and tables. Pure.
 
 Updates of closed windows, late reports and counts are idempotent: a duplicate record, which is
 possible after a worker crash, changes nothing.

@@ -1,4 +1,7 @@
-"""The board as text: a full screen for a terminal, one line for a pipe. Pure but for rich."""
+"""Flights demo. The board as text: a full screen for a terminal, one line for a pipe.
+
+Pure but for rich.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from .flights import RouteDay
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far the replay is; `time_ms` is the simulated time."""
+    """The replay's progress; `time_ms` is the simulated time."""
 
     time_ms: int
     published_count: int

@@ -1,4 +1,4 @@
-"""Replays the month into a running broker and worker, and shows the app's results meanwhile.
+"""Flights demo: replays the month into a running broker and worker, and shows the app's results meanwhile.
 
 One thread loops: publish due flights, read closed windows, query the worker, draw.
 """

@@ -25,7 +25,7 @@ HTTP_CODE: Final = "HTTP_nnn"
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """What an error code means. `cause` and `remedy` are Markdown, a paragraph each."""
+    """The explanation of an error code. `cause` and `remedy` are Markdown, a paragraph each."""
 
     code: str
     section: str

@@ -1,4 +1,4 @@
-"""How the native codec reads the records of an Avro schema.
+"""Reads Avro records as Arrow columns, with the native codec.
 
 Enums and logical types are converted even if no column needs them, because they may be invalid.
 """

@@ -1,4 +1,4 @@
-"""Why a column may not have the type that its reader expects."""
+"""SQL and dataframes: explains why a column may not have the type that its reader expects."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _FRACTION: Final = re.compile(r"-?\d+\.\d{1,9}")
 
 @dataclass(frozen=True, slots=True)
 class Caveat:
-    """Why a column, or a place within it, may not have the expected type.
+    """A reason why a column, or a place within it, may not have the expected type.
 
     path: begins with the column.
     problem: continues a sentence about the place.

@@ -1,4 +1,4 @@
-"""The fast way from a batch of values to some of their columns.
+"""SQL and dataframes: the fast path that decodes some columns of a batch of values.
 
 It declines a batch that it might not read exactly as `Formats` and `Layout` do.
 """

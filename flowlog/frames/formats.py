@@ -1,4 +1,4 @@
-"""From the bytes of a key or value to plain Python values, in each format; and which format it is."""
+"""SQL and dataframes: detects the format of keys and values, and decodes them to plain Python values."""
 
 from __future__ import annotations
 

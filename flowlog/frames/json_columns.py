@@ -1,4 +1,4 @@
-"""How the native codec reads JSON objects, given the types of their columns."""
+"""Reads JSON objects as Arrow columns of given types, with the native codec."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""JSON to Python values and back, without rounding a number."""
+"""SQL and dataframes: JSON to Python values and back, without rounding a number."""
 
 from __future__ import annotations
 

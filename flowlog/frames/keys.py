@@ -1,4 +1,6 @@
-"""The column `_key`: in its declared type if all keys fit that, or else text, or else bytes."""
+"""SQL and dataframes. The column `_key`: in its declared type if all keys fit that, or else text,
+or else bytes.
+"""
 
 from __future__ import annotations
 

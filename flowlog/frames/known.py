@@ -1,4 +1,7 @@
-"""What a process remembers of topics from one statement to the next. It has no record's content."""
+"""Caches facts about topics from one SQL statement to the next, within a process.
+
+It has no record's content.
+"""
 
 from __future__ import annotations
 

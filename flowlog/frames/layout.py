@@ -1,4 +1,6 @@
-"""The columns for the fields of values: their names and types, and the way from Python values to them."""
+"""SQL and dataframes. The columns for the fields of values: their names and types, and the way from
+Python values to them.
+"""
 
 from __future__ import annotations
 

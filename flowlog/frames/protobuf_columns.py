@@ -1,4 +1,7 @@
-"""How the native codec reads Protobuf messages, as the values of `schema.protobuf.queried_value`."""
+"""Reads Protobuf messages as Arrow columns, with the native codec.
+
+The values are those of `schema.protobuf.queried_value`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The types that apps have published for a topic or a table, as a reader uses them."""
+"""SQL and dataframes: the types that apps have published for a topic or a table, as a reader uses them."""
 
 from __future__ import annotations
 

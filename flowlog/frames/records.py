@@ -1,4 +1,4 @@
-"""The columns of a topic: from raw batches to typed ones."""
+"""SQL and dataframes. The columns of a topic: from raw batches to typed ones."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _TIME_MAX_MS: Final = 2**63 // 1000 - 1
 
 @dataclass(frozen=True, slots=True)
 class TopicOptions:
-    """How to decode a topic.
+    """The options for decoding a topic.
 
     on_error: with "null", what cannot be decoded is null, and the watch gets a warning.
     samples_all: find the columns from all records, at the price of reading them twice.

@@ -1,4 +1,4 @@
-"""What topics and tables have in common when they are read as columns."""
+"""SQL and dataframes: the common types for reading topics and tables as columns."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class FieldRange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """Which records to read. Times are in ms since 1970; `until_ms` is exclusive.
+    """A selection of records to read. Times are in ms since 1970; `until_ms` is exclusive.
 
     offsets: by partition number; the other partitions are left out.
     field: only the records whose field has such a value.
@@ -47,7 +47,7 @@ EVERYTHING: Final = Selection()
 
 
 class Gap(NamedTuple):
-    """Why a result may not have the rows that its reader expects; or surely has not."""
+    """A reason why a result may not have the rows that its reader expects; or surely has not."""
 
     text: str
     hint: str
@@ -56,7 +56,7 @@ class Gap(NamedTuple):
 
 @dataclass(slots=True)
 class Watch:
-    """How a reader is observed and stopped.
+    """The means to observe and stop a reader.
 
     check: called at least every 100 ms or so while it reads, from any thread. What it raises ends the read.
     total_count: offsets and rows that the scans so far are to read; `read_count` of them are done.

@@ -1,4 +1,4 @@
-"""Finds the tables of the running apps, and a worker to ask for each."""
+"""SQL and dataframes: finds the tables of the running apps, and a worker to ask for each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Asks one worker for the rows of a table. That worker asks the others."""
+"""SQL and dataframes: asks one worker for the rows of a table. That worker asks the others."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows of an app's table, as its workers gave them, in a temporary file."""
+"""SQL and dataframes: rows of an app's table, as its workers gave them, in a temporary file."""
 
 from __future__ import annotations
 

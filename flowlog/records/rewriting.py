@@ -1,4 +1,4 @@
-"""What the broker changes in a client's batch: its codec, offset, leader epoch and append time.
+"""Rewrites a client's batch in the broker: its codec, offset, leader epoch and append time.
 
 Only topics with a `compression.type` other than `producer` pay for recompression.
 

@@ -44,7 +44,7 @@ class Kind(IntEnum):
 
 
 class Shape(NamedTuple):
-    """What a value or a field must look like.
+    """The required structure of a value or a field.
 
     is_kept: it gets a column, if all shapes around it do. Otherwise it is only checked.
     is_optional: it may be null.

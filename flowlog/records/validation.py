@@ -66,7 +66,7 @@ RECORD_ERRORS_MAX: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class BatchLimits:
-    """What a topic allows; the defaults are Kafka's."""
+    """A topic's limits on batches; the defaults are Kafka's."""
 
     max_message_bytes: int = 1_048_588
     timestamp_before_max_ms: int = UNLIMITED_MS

@@ -1,4 +1,6 @@
-"""Lists subjects and their versions, from the same place as `display.open_decoder` takes schemas."""
+"""Schema registry: lists subjects and their versions, from the same place as `display.open_decoder`
+takes schemas.
+"""
 
 from __future__ import annotations
 

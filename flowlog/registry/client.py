@@ -1,4 +1,7 @@
-"""A client for any registry with Confluent's REST API. Answers that never change are kept."""
+"""Schema registry: a client for any registry with Confluent's REST API.
+
+Answers that never change are kept.
+"""
 
 from __future__ import annotations
 

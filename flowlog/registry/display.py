@@ -1,4 +1,4 @@
-"""Keys and values as JSON, and back, for tools that have no classes for them."""
+"""Schema registry: keys and values as JSON, and back, for tools that have no classes for them."""
 
 from __future__ import annotations
 

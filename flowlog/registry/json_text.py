@@ -1,4 +1,4 @@
-"""JSON for people, of data that came in another format."""
+"""Schema registry: JSON for people, of data that came in another format."""
 
 from __future__ import annotations
 

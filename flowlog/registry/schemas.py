@@ -1,4 +1,4 @@
-"""A schema as the REST API carries it, and the framing by which a record names its schema.
+"""Schema registry: a schema as the REST API carries it, and the framing by which a record names its schema.
 
     0 | schema id: 4 bytes, big-endian | payload
 

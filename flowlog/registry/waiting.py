@@ -1,4 +1,4 @@
-"""What a thread does while it has no answer from the registry.
+"""Controls how a thread waits for an answer from the schema registry.
 
 By default it waits, up to the client's timeout. A worker's task thread waits without a limit, and an
 event loop must not wait at all. Serdes are plain functions, so the caller says this around the call.

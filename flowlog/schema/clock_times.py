@@ -1,4 +1,4 @@
-"""How a datetime enters a column. A time without a zone keeps its clock reading."""
+"""Converts datetimes for storage in a column. A time without a zone keeps its clock reading."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What declared types say about the columns of SQL and of exports.
+"""Derives the column types of SQL and of exports from declared types.
 
 In the types here, the kind "null" means that nothing is declared, so the values decide.
 """

@@ -105,7 +105,7 @@ _ISO_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d([T ][\d:.]+(Z|[-+]\d\d:\d\d)?)?"
 
 
 class Doubt(NamedTuple):
-    """Why values that look like numbers, times or truth values are text.
+    """A reason why values that look like numbers, times or truth values are text.
 
     value, place: the first value that is in the way, and where it is.
     reason: continues a sentence about the value.

@@ -35,7 +35,7 @@ class TwoMeaningsError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Conventions:
-    """What the user says about numbers and dates. None is found out from the data.
+    """The user's options for reading numbers and dates. None is found out from the data.
 
     tz: the time zone of times without one. If None, they stay without.
     ambiguous, nonexistent: see `CLOCK_CHANGES`. If None, such a time is an error.

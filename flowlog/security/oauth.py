@@ -25,7 +25,7 @@ REUSED_SHARE: Final = 0.5
 
 
 class Resource:
-    """What an `https:` or `file:` URL names; `http:` is for this machine only."""
+    """The document that an `https:` or `file:` URL names; `http:` is for this machine only."""
 
     def __init__(self, url: str, trust_store: Store) -> None:
         """Raises ConfigError for any other URL."""

@@ -1,4 +1,4 @@
-"""What a statement's author is told about columns that may not behave as expected."""
+"""SQL queries: warnings and hints about columns that may not behave as expected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The topics and tables that the names in a statement stand for."""
+"""SQL queries: the topics and tables that the names in a statement stand for."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def keywords() -> frozenset[str]:
 
 @dataclass(frozen=True, slots=True)
 class Decoding:
-    """How topics are decoded: each by its own options, or else by the common ones."""
+    """The options for decoding topics: each topic's own, or else the common ones."""
 
     common: TopicOptions = field(default_factory=TopicOptions)
     by_topic: Mapping[str, TopicOptions] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""What DuckDB's plan says about the rows of one scan: the values of its columns, its order and its limit.
+"""SQL queries: reads a scan's conditions on columns, its order and its limit from DuckDB's plan.
 
 A cast, a collation or any other function around a column makes a condition unknown here.
 """
@@ -37,7 +37,7 @@ _ORDERED_TYPES: Final = {
 
 @dataclass(slots=True)
 class Conditions:
-    """What the conditions of one scan say about the values of its columns.
+    """The constraints that one scan puts on the values of its columns.
 
     intervals: they hold the values of every row that the statement uses. They are sorted and apart.
     types: of those columns, as the plan has them.

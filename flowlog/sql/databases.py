@@ -1,4 +1,7 @@
-"""Opens DuckDB for a session. That takes longer than a small query, so locked sessions take turns on one."""
+"""SQL queries: opens DuckDB for a session.
+
+That takes longer than a small query, so locked sessions take turns on one.
+"""
 
 from __future__ import annotations
 

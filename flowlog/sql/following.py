@@ -1,4 +1,4 @@
-"""Runs a query again as records arrive."""
+"""SQL queries: runs a query again as records arrive."""
 
 from __future__ import annotations
 

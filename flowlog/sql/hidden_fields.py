@@ -1,4 +1,4 @@
-"""Finds where to search for a field that a statement names, and that a topic's sample may lack."""
+"""SQL queries: finds where to search for a field that a statement names, and that a topic's sample may lack."""
 
 from __future__ import annotations
 

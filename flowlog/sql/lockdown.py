@@ -1,4 +1,4 @@
-"""What a locked session may do: one query, which reads topics and tables and nothing else.
+"""Restricts a locked SQL session to one query, which reads topics and tables and nothing else.
 
 DuckDB's settings deny files, addresses and extensions. The check of the statement is a second
 barrier, which also hides the settings, since they hold paths and may hold a proxy's password.

@@ -1,4 +1,4 @@
-"""Keeps locked children between statements, because a child takes most of a second to start."""
+"""SQL queries: keeps locked children between statements, because a child takes most of a second to start."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The process of a `locked.LockedChild`. Its arguments are its parent's id and its pipe."""
+"""SQL queries: the process of a `locked.LockedChild`.
+
+Its arguments are its parent's id and its pipe.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which columns and records of each source a statement can use, from DuckDB's plan for it.
+"""SQL queries: finds in DuckDB's plan which columns and records of each source a statement can use.
 
 The answer may include too much, never too little: DuckDB still applies every condition, and any
 part of the plan that is not understood selects everything.
@@ -55,7 +55,7 @@ class Scan:
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """What a statement uses of its sources.
+    """The columns and records that a statement uses of its sources.
 
     Without scans of a table, nothing is known about its use.
     """

@@ -1,4 +1,4 @@
-"""DuckDB's errors as ours."""
+"""SQL queries: converts DuckDB's errors to flowlog's, with hints."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _NEVER_NAMES: Final = {"select", "where", "and", "or", "not", "as", "null", "tru
 
 
 class Problem:
-    """What DuckDB says about an error, when `errors_as_json` is set."""
+    """DuckDB's description of an error, when `errors_as_json` is set."""
 
     def __init__(self, error: Exception) -> None:
         text = str(error)

@@ -1,4 +1,4 @@
-"""Turns what a statement needs of an app's table into filters for its workers."""
+"""SQL queries: turns what a statement needs of an app's table into filters for its workers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Converts the columns of a result to what its writer takes."""
+"""SQL queries: converts the columns of a result to what its writer takes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Session` holds DuckDB's connection; a `Query` is one statement with its sources."""
+"""SQL queries: `Session` holds DuckDB's connection; a `Query` is one statement with its sources."""
 
 from __future__ import annotations
 

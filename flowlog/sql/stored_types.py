@@ -1,4 +1,5 @@
-"""Lets a statement run that was written for the stored types of values, such as `id like 'a%'` on a UUID.
+"""SQL queries: lets a statement run that was written for the stored types of values, such as `id
+like 'a%'` on a UUID.
 
 A query must not stop working when an app begins to declare its topic.
 """

@@ -1,4 +1,4 @@
-"""Finds the fields that a statement turns into text, although they are read as dates or times.
+"""SQL queries: finds the fields that a statement turns into text, although they are read as dates or times.
 
 DuckDB would spell the stored `3/25/2026` as `2026-03-25` there, without an error. A statement may be
 written for either spelling, so its constants and its other uses of the field decide.

@@ -1,4 +1,4 @@
-"""Puts sources into DuckDB for one attempt at a statement, and takes them out again."""
+"""SQL queries: puts sources into DuckDB for one attempt at a statement, and takes them out again."""
 
 from __future__ import annotations
 

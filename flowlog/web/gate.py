@@ -1,4 +1,4 @@
-"""The gate: each route has a rule, which names the right that a caller needs.
+"""HTTP authorization (the gate): each route has a rule, which names the right that a caller needs.
 
 `login` finds out who calls, and withholds any answer that has not passed `Caller.admit`.
 Without personal logins every caller is unrestricted, so no rule refuses anything.
@@ -58,7 +58,7 @@ def on_cluster(operation: Operation) -> Rule:
 
 @dataclass(slots=True)
 class Caller:
-    """Who has sent one request."""
+    """The sender of one HTTP request."""
 
     actor: Actor = UNRESTRICTED
     user: str = ""

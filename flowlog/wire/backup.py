@@ -26,7 +26,7 @@ class CompletedBackup(msgspec.Struct, frozen=True):
 
 
 class Question(msgspec.Struct, frozen=True):
-    """What a backup asks of a broker.
+    """A backup's request to a broker.
 
     Each question replaces the pause and the hold of the same backup; 0 ends them.
     """

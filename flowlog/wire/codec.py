@@ -1,4 +1,4 @@
-"""Read and write whole messages: bodies of requests and responses, and data messages.
+"""Kafka protocol. Read and write whole messages: bodies of requests and responses, and data messages.
 
 The one place where untrusted bytes become objects. For any input, a reader returns a
 message or raises `ProtocolError`, and takes memory in proportion to the bytes that are there.

@@ -1,4 +1,4 @@
-"""Compile a reader or a writer for one message at one version.
+"""Kafka protocol: compile a reader or a writer for one message at one version.
 
 Each struct is read by a function `read_<struct>(buffer, position, end, budget)` that returns an
 instance of its class and the position after it. Neighbouring fields of fixed size are unpacked

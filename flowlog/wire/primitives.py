@@ -1,4 +1,4 @@
-"""Readers and writers of variable-size values.
+"""Kafka protocol: readers and writers of variable-size values.
 
 Each reader is bounded by the bytes that are really there.
 All take a buffer, a position in it and, where they slice, the exclusive end of what may be read;

@@ -1,4 +1,4 @@
-"""What a message looks like at one version, as plain data taken from kio's class definitions.
+"""The schema of a Kafka message at one version, as plain data taken from kio's class definitions.
 
 kio has one dataclass per message and version. Their fields' names, types, tags and defaults are
 the only thing flowlog takes from them: no kio reader ever sees a byte (its native reader trusts

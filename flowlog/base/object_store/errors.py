@@ -1,4 +1,6 @@
-"""Which errors of S3 and of a file system no retry mends, each with a hint. All others are retried.
+"""Recognizes the permanent errors of S3 and of file systems, and gives each a hint.
+
+All others are retried.
 
 The codes are from "Error responses" in the Amazon S3 API Reference, and from errno(3). Retried are,
 among others: `SlowDown`, `RequestTimeout`, `ExpiredToken`, `RequestTimeTooSkewed`, `OperationAborted`,

@@ -57,7 +57,7 @@ class Authorizer:
 
 
 class Rights:
-    """What one principal may do from one host. Decisions are cached until the ACLs change."""
+    """The rights of one principal from one host. Decisions are cached until the ACLs change."""
 
     __slots__ = ("_authorizer", "_cached", "_image", "_is_super", "_version", "host", "principal")
 

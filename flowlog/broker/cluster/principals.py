@@ -1,4 +1,4 @@
-"""Who sent a forwarded request, in the encodings of an Envelope.
+"""Encodes and decodes the sender (principal) of a request that is forwarded in an Envelope.
 
 A principal is Kafka's DefaultPrincipalData: a version, a type, a name, and a flag for tokens.
 """

@@ -1,4 +1,4 @@
-"""Share group state in a cluster.
+"""Sends operations on share group state to the broker that coordinates that state.
 
 The leader of a `__share_group_state` partition coordinates the states stored in it. Partition
 leaders and group coordinators on other brokers send it requests. Operations of one kind and one

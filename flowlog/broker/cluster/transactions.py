@@ -1,4 +1,4 @@
-"""Transactions in a cluster.
+"""Sends transaction markers to partition leaders, and verifications to coordinators, in a cluster.
 
 Markers go to each partition's leader. A leader verifies with the transaction coordinator, local or
 remote, that a batch belongs to a transaction.

@@ -33,7 +33,7 @@ class ResetKind(enum.Enum):
 
 
 class ShareReset(NamedTuple):
-    """Where a share group starts; for BY_DURATION, `duration_ms` before now."""
+    """A share group's start position; for BY_DURATION, `duration_ms` before now."""
 
     kind: ResetKind
     duration_ms: int = 0

@@ -1,4 +1,4 @@
-"""What a configuration key is: a name, a type that parses its text, a default, a bound.
+"""The definition of a broker's configuration key: a name, a type that parses its text, a default, a bound.
 
 Values travel as text, as in Kafka's protocol and property files; `parse` turns text into the
 Python value that the broker uses and raises `ConfigError` with the key's name for anything else.

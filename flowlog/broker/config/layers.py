@@ -17,7 +17,7 @@ from .topic_keys import TOPIC_KEYS
 
 
 class ConfigSource(IntEnum):
-    """Where a value comes from, numbered as in DescribeConfigs."""
+    """The source of a setting's value, numbered as in DescribeConfigs."""
 
     TOPIC = 1
     DYNAMIC_BROKER = 2

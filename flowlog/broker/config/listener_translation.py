@@ -1,4 +1,4 @@
-"""The part of `translate` that completes the listeners and the quorum.
+"""Completes the listeners and the quorum in a broker's settings, as part of `translate`.
 
 A listener without a host listens on every address only if clients must authenticate.
 A node with one plaintext listener for clients opens its controller listener only if the quorum's

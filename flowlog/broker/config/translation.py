@@ -1,4 +1,4 @@
-"""From settings as users write them, for flowlog or Apache Kafka, to those that the broker runs with.
+"""Translates settings as users write them, for flowlog or Kafka, to those that the broker runs with.
 
 `listener_translation` has the rules for listeners and the quorum.
 Translating twice changes nothing more.

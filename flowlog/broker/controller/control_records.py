@@ -25,7 +25,7 @@ MAX_BATCH_BYTES: Final = 64 * 1024 * 1024
 
 
 class VoterEndpoint(NamedTuple):
-    """Where a voter's listener is reached."""
+    """The address of a voter's listener."""
 
     name: str
     host: str

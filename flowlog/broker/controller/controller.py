@@ -27,7 +27,7 @@ Listener = Callable[[Sequence[MetadataRecord]], Awaitable[None]]
 
 
 class MetadataLog(Protocol):
-    """Where metadata records are kept."""
+    """The interface to the log that stores metadata records."""
 
     @property
     def leader_epoch(self) -> int:

@@ -51,7 +51,7 @@ from .records import (
 
 
 class ResourceType(IntEnum):
-    """What a configuration belongs to, numbered as in Kafka's protocol."""
+    """The kind of resource that a configuration belongs to, numbered as in Kafka's protocol."""
 
     TOPIC = 2
     BROKER = 4

@@ -40,7 +40,7 @@ FRAME_VERSION: Final = 1
 
 
 class BrokerEndpoint(NamedTuple):
-    """Where a listener of a broker or controller is reached."""
+    """The address of a broker's or controller's listener."""
 
     name: str
     host: str

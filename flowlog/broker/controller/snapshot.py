@@ -85,7 +85,7 @@ def parse_snapshot_name(name: str) -> SnapshotId | None:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """What a snapshot's file holds. `records` add up to the image at `id.end_offset`."""
+    """The contents of a metadata snapshot's file. `records` add up to the image at `id.end_offset`."""
 
     id: SnapshotId
     records: Sequence[MetadataRecord]

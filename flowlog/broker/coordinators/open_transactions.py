@@ -1,4 +1,4 @@
-"""Which open transactions a single broker aborts when it starts.
+"""Aborts open transactions when a single broker starts.
 
 A hanging transaction is always aborted. Only a partition has it open, so its marker or its
 coordinator's state was lost. The producer's next marker would decide it, and could commit records

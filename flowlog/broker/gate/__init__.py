@@ -1,4 +1,4 @@
-"""The gate: what each request needs, and what its client is told when it lacks that.
+"""Request authorization (the gate): the rights that each request needs, and the refusals.
 
 `apis.py` names the rules of each API. With an authorizer they wrap the API's handler, so a request
 passes them whether it comes directly, in parts or in an Envelope. Without one they are not installed.

@@ -1,4 +1,4 @@
-"""Rules of the APIs for settings, folders and users that the general kinds cannot express."""
+"""Authorization of the APIs for settings, folders and users, where the general rules do not fit."""
 
 from __future__ import annotations
 

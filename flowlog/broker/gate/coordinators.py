@@ -1,4 +1,4 @@
-"""Rules of the APIs for groups and transactions that the general kinds cannot express."""
+"""Authorization of the APIs for groups and transactions, where the general rules do not fit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kinds of rule that the API table is written in.
+"""The general kinds of authorization rule, in which the broker's API table is written.
 
 A rule takes a `Call` and either answers it or passes it on, whole or without its refused rows.
 """

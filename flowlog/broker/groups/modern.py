@@ -1,4 +1,4 @@
-"""What consumer groups (KIP-848) and share groups (KIP-932) have in common: epochs and targets.
+"""Epochs and target assignments, for both consumer groups (KIP-848) and share groups (KIP-932).
 
 `ModernState` is a group's durable state. `ModernGroup` adds the in-memory state: timers and
 rebalance reasons. A `ModernDraft` builds one decision about a group.
@@ -134,7 +134,7 @@ def put(values: dict[str, V], key: str, value: V | None) -> None:
 
 
 class Waiting(enum.Enum):
-    """What a member is expected to do; values say why it is removed when it does not.
+    """The action expected of a member; values say why it is removed when it does not.
 
     Members of share groups use only SESSION; JOIN and SYNC belong to the classic protocol.
     """

@@ -1,4 +1,6 @@
-"""How the HTTP process asks the broker: one byte, sent with a new socket for the answer.
+"""The channel from a broker's HTTP process to the broker.
+
+A request is one byte, sent with a new socket for the answer.
 
 The broker writes msgpack to that socket and closes it. So questions do not wait for each other,
 and an answer that comes too late cannot be taken for the next one.

@@ -1,4 +1,6 @@
-"""How the voters of a new cluster agree on a random id, and how a node with an empty folder learns it.
+"""Has the voters of a new cluster agree on a random cluster id.
+
+A node with an empty folder learns the id here too.
 
 A node with an empty folder draws an id. That id is provisional until the node is in an epoch.
 Meanwhile the node takes the id of any voter that is in an epoch, or else that of the voter with the

@@ -190,7 +190,7 @@ class FetchAnswer(NamedTuple):
 
 @dataclass(slots=True)
 class Progress:
-    """What a leader knows of another replica."""
+    """A leader's view of another replica's progress."""
 
     directory_id: UUID | None = None
     """The replica's log directory."""

@@ -1,4 +1,4 @@
-"""How a node learns that its cluster was recovered without it.
+"""Detects that this node's cluster was recovered without it.
 
 A recovered cluster has a new id, so it refuses the old nodes. The first half of that id is derived
 from the old one. An old node that is refused can so tell its successor from a stranger, and stops

@@ -1,4 +1,4 @@
-"""Rewrites one survivor's folder by a `Plan`. No record is removed.
+"""Cluster recovery: rewrites one survivor's folder by a `Plan`. No record is removed.
 
 The surveys are stored in the folder first. While they are there no broker starts from it, and
 `finish` can be repeated: each step finds out what is left to do.

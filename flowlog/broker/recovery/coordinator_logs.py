@@ -1,4 +1,5 @@
-"""Reads the coordinators' logs without a broker, and fits them to partitions that lost records.
+"""Cluster recovery: reads the coordinators' logs without a broker, and fits them to partitions that
+lost records.
 
 Each function finds nothing to do when it is called again.
 """

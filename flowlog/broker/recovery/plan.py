@@ -1,4 +1,7 @@
-"""`Plan`: the cluster that a set of surveys becomes. Pure, so every machine finds the same one."""
+"""Cluster recovery: the cluster that a set of surveys becomes.
+
+Pure, so every machine finds the same one.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,7 @@ Key = tuple[UUID, int]
 
 
 class State(StrEnum):
-    """What is left of a partition, judged by the newest surviving metadata."""
+    """A partition's condition after the loss, judged by the newest surviving metadata."""
 
     IN_SYNC = "in-sync"
     BEHIND = "behind"

@@ -1,4 +1,7 @@
-"""`Survey`: what one surviving folder has. It is a value, so that it can travel between machines."""
+"""Cluster recovery: what one surviving folder has.
+
+It is a value, so that it can travel between machines.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fetch sessions of one broker: created, looked up by id and epoch, evicted when unused."""
+"""Replication. The fetch sessions of one broker: created, looked up by id and epoch, evicted when unused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`FollowerSession`: what a leader remembers between the fetches of one follower (KIP-227).
+"""Replication: what a leader remembers between the fetches of one follower (KIP-227).
 
 The first fetch names all partitions; later ones name those that changed, and are answered with
 those that changed. A fetch reads only the partitions that have work, so that a write costs the

@@ -1,4 +1,4 @@
-"""Finds records that differ from the leader's although offset and leader epoch are the same.
+"""Replication: finds records that differ from the leader's although offset and leader epoch are the same.
 
 Replication takes those two for proof of equal records. That fails when the metadata went back,
 as after a disk snapshot, and a leader epoch was used twice.

@@ -1,4 +1,6 @@
-"""Whether records that the leader lacks may have been acknowledged, and so must be kept. Pure.
+"""Replication: decides whether records that the leader lacks may have been acknowledged.
+
+If so, they must be kept. Pure.
 
 A replica's high watermark proves that records were committed, but not that others were not: it lags,
 and after a crash it is a minute old. The proof of that is in the elections. A leader from the ISR or

@@ -1,4 +1,4 @@
-"""From a topic's settings in Kafka's spelling to what a partition log needs to know."""
+"""Converts a topic's settings, in Kafka's spelling, to the configuration of a partition log."""
 
 from __future__ import annotations
 

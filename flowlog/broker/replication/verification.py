@@ -1,4 +1,4 @@
-"""Transactional batches awaiting verification, and markers that arrive meanwhile.
+"""Replication: transactional batches awaiting verification, and markers that arrive meanwhile.
 
 A leader appends a transaction's first batch only after the coordinator confirms that the partition
 is part of it. If the transaction ends before the append, the batch must be rejected: it would start

@@ -1,1 +1,1 @@
-"""Who is on the other end of a connection: TLS, logins, and this node's own login to others."""
+"""The broker's authentication: TLS, logins, and this node's own login to others."""

@@ -95,7 +95,7 @@ class SigningKeys:
 
 
 class TokenCheck:
-    """What one listener demands of a token."""
+    """One listener's requirements for a bearer token."""
 
     def __init__(self, listener: ListenerSettings, clock: Clock) -> None:
         """Raises ConfigError."""

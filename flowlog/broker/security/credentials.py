@@ -1,4 +1,4 @@
-"""What this node shows to others, from a listener's settings: its certificate and its login."""
+"""Reads this node's own certificate and login from a listener's settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""How this node connects to others. Without security, the code for it is not imported."""
+"""Sets up TLS and the login for this node's connections to other nodes.
+
+Without security, the code for it is not imported.
+"""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ CHECK_MAX_BYTES: Final = 256 * 1024
 
 @dataclass(slots=True)
 class WantedRecords:
-    """What a ShareFetch asks for. Limits of bytes are soft: the first batch comes whole."""
+    """The parameters of a ShareFetch. Limits of bytes are soft: the first batch comes whole."""
 
     max_wait_ms: int
     min_bytes: int

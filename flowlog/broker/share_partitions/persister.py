@@ -88,7 +88,7 @@ class ShareStateSummary(NamedTuple):
 
 
 class SharePersister(Protocol):
-    """Where the states of share partitions are kept.
+    """The interface to the storage of share partitions' states.
 
     Every method raises `KafkaError`: UNKNOWN_TOPIC_OR_PARTITION for a partition that does not
     exist, COORDINATOR_LOAD_IN_PROGRESS, NOT_COORDINATOR or COORDINATOR_NOT_AVAILABLE while the

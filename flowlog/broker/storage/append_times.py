@@ -1,4 +1,4 @@
-"""When a log's offsets were appended: a few hundred samples, thinned with age. Pure.
+"""Tracks when a log's offsets were appended: a few hundred samples, thinned with age. Pure.
 
 A sample is the first offset that was appended in a span of time. Spans are aligned powers of two
 in milliseconds, so that they nest: `TICK_BITS` for new samples, and up to 1/16 of their age for old

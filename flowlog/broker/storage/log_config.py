@@ -1,4 +1,4 @@
-"""What a topic's configuration says about its logs; names and defaults are Kafka's."""
+"""The settings of a topic's partition logs; names and defaults are Kafka's."""
 
 from __future__ import annotations
 

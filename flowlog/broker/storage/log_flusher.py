@@ -32,7 +32,7 @@ class FlushPostponedError(StorageError):
 
 @dataclass(slots=True)
 class FlushJob:
-    """What has to reach the disk before the log below `end_offset` counts as flushed.
+    """The files that have to reach the disk before the log below `end_offset` counts as flushed.
 
     `run` touches nothing but these files, so it may run in a worker thread while the log grows.
     """

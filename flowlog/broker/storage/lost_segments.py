@@ -1,4 +1,4 @@
-"""Segments that lost their file, or the end of it, while no broker ran.
+"""Detects log segments that lost their file, or the end of it, while no broker ran.
 
 Names and sizes alone do not tell: retention deletes segments, and compaction leaves gaps. So a
 clean stop writes down how long each file is (in `.kafka_cleanshutdown`), a running broker does, too
@@ -43,7 +43,7 @@ class ClosedSegment(NamedTuple):
 
 @dataclass
 class LostSegments:
-    """What is missing from one log."""
+    """The segment data that is missing from one log."""
 
     size_bytes: dict[int, int] = field(default_factory=dict)
     """How long a `.log` file was before it lost something, by base offset."""

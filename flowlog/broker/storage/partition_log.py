@@ -106,7 +106,7 @@ class AppendResult(NamedTuple):
 
 
 class Cut(NamedTuple):
-    """Where a truncation begins: a segment, a position in it, and the log's new end offset."""
+    """The start of a truncation: a segment, a position in it, and the log's new end offset."""
 
     segment: int
     position: int
@@ -119,7 +119,7 @@ class Cut(NamedTuple):
 
 
 class RemotePart(NamedTuple):
-    """What a log must know of the records below `end_offset` to continue without them."""
+    """A summary of the records below `end_offset`, with which a log can continue without them."""
 
     end_offset: int
     epochs: Sequence[tuple[int, int]]

@@ -49,7 +49,7 @@ DUE_BYTES: Final = 32 * 1024
 
 
 class RecoveryPoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What is known of a segment up to `end_offset` and `size_bytes`, both exclusive."""
+    """The saved state of a segment up to `end_offset` and `size_bytes`, both exclusive."""
 
     base_offset: int
     end_offset: int

@@ -1,4 +1,4 @@
-"""When to roll the active segment, and which segments retention deletes.
+"""Decides when to roll a log's active segment, and which segments retention deletes.
 
 Pure, except that a segment may load its indexes or first timestamp when `must_roll` asks for them.
 """

@@ -1,4 +1,4 @@
-"""What waits in a log behind a consumer's offset: how many records, and since when.
+"""Consumer lag: finds how many records wait in a log behind an offset, and since when.
 
 Transaction markers and aborted records do not wait. Records of an open transaction do. Only batch
 headers are read, and only a bounded number: every offset behind those counts as a record. So does every

@@ -1,4 +1,4 @@
-"""`Catalogue`: one replica's view of its partition's remote segments."""
+"""Tiered storage: one replica's view of its partition's remote segments."""
 
 from __future__ import annotations
 

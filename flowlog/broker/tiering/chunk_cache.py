@@ -1,4 +1,4 @@
-"""Which downloaded records stay in memory, and how far readers may read ahead. Pure.
+"""Tiered storage: decides which downloaded records stay in memory, and how far to read ahead. Pure.
 
 A chunk counts from the moment its download is planned. Chunks that their reader has left go first.
 One that still waits for its reader stays, so many readers take turns and do not evict each other.
@@ -21,7 +21,7 @@ CHUNKS_MAX: Final = 1024
 
 @dataclass(slots=True, eq=False)
 class Chunk:
-    """What one request downloads: a log's batches in `[start_offset, end_offset)`, and maybe more."""
+    """The unit of download: a log's batches in `[start_offset, end_offset)`, and maybe more."""
 
     log: Hashable
     start_offset: int

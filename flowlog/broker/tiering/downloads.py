@@ -1,4 +1,4 @@
-"""`Downloads`: brings indexes and chunks of remote segments into memory, on demand and ahead.
+"""Tiered storage: brings indexes and chunks of remote segments into memory, on demand and ahead.
 
 Readers that need the same thing share one request. A reader starts with one block. As long as it
 goes on in order, more is read ahead for it, with several requests at once to hide their latency.

@@ -1,4 +1,6 @@
-"""The record of one partition's remote segments, as it is stored beside them. Pure.
+"""Tiered storage: the head, an object that lists a partition's remote segments and lies beside them.
+
+Pure.
 
     topics/<topic id>-<partition>/head          the only object that changes, by compare-and-swap
                                   *.page        older entries

@@ -1,4 +1,4 @@
-"""`HeadWriter`: a leader's changes to the head, and the deletion of objects that it does not name.
+"""Tiered storage: a leader's changes to the head, and the deletion of objects that it does not name.
 
 A writer claims the head before it uploads, and again after a write whose outcome it does not know.
 Each claim is a write, so every earlier compare-and-swap that is still on its way fails.

@@ -1,4 +1,7 @@
-"""Which cluster may write and delete under a prefix. All functions here block."""
+"""Tiered storage: establishes which cluster may write and delete under a prefix of the store.
+
+All functions here block.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`RemoteReader`: reads the records below a log's local start, by offset and by time.
+"""Tiered storage: reads the records below a log's local start, by offset and by time.
 
 A read by offset never waits. It returns what is in memory, or a `Pending` download, so one fetch
 serves its other partitions meanwhile. The store's failures become errors at which clients keep their

@@ -1,4 +1,4 @@
-"""`Remote`: what all partitions of a broker share: the store, threads, the upload rate and counters."""
+"""Tiered storage. Resources for all partitions: the store, threads, the upload rate and counters."""
 
 from __future__ import annotations
 

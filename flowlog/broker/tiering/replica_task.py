@@ -1,4 +1,4 @@
-"""The tiering work for one replica in one leader epoch.
+"""Tiered storage: the tiering work for one replica in one leader epoch.
 
 All replicas apply local retention; the leader also uploads, expires and deletes remote segments.
 """

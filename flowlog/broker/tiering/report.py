@@ -1,4 +1,4 @@
-"""Describes both tiers for operators, without a request to the store."""
+"""Tiered storage: describes both tiers for operators, without a request to the store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The two objects of a remote segment: its bytes, and an index. All functions here block.
+"""Tiered storage. The two objects of a remote segment: its bytes, and an index.
+
+All functions here block.
 
 The index divides the bytes into blocks of whole batches. A block is the unit of reading, checking and
 caching. Its checksum also covers offsets and leader epochs, which a batch's own leaves out.

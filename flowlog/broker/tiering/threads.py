@@ -1,4 +1,4 @@
-"""`StoreThreads`: runs the store's blocking calls, so that a hung one delays only its caller."""
+"""Tiered storage: runs the store's blocking calls, so that a hung one delays only its caller."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where new producer ids come from."""
+"""The interfaces through which the transaction coordinator gets new producer ids."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the commands that change an app share: their options, their plan and their question."""
+"""Shared code of the commands that change an app: options, showing the plan, and confirmation."""
 
 from __future__ import annotations
 

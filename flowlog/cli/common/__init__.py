@@ -1,1 +1,1 @@
-"""What the commands share: options, output, exit codes, and loading an app."""
+"""Shared code of the CLI's commands: options, output, exit codes, and loading an app."""

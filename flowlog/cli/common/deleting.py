@@ -1,4 +1,4 @@
-"""What a command says before it deletes or skips: the position it understood, and a count."""
+"""Describes what a command is about to delete or skip: the position it understood, and a count."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ _SELF_EXPLAINING: Final = ("USAGE", "CONFIG", "CONFIRMATION_NEEDED", "ERROR")
 
 
 class ExitCode(IntEnum):
-    """What a script can tell from how a command ended."""
+    """A command's exit code, which tells a script how it ended."""
 
     OK = 0
     FAILED = 1

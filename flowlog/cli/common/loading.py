@@ -26,7 +26,7 @@ _FLOWLOG: Final = Path(__file__).parents[2]
 
 @dataclass(frozen=True, slots=True)
 class AppTarget:
-    """Where an app is: a file or a module, and the attribute's name ("" to look for the app)."""
+    """An app's location: a file or a module, and the attribute's name ("" to look for the app)."""
 
     module: str
     file: Path | None

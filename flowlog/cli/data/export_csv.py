@@ -1,4 +1,4 @@
-"""An export to CSV, whose rows wait on disk until all columns are known."""
+"""`flowlog export`: an export to CSV, whose rows wait on disk until all columns are known."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An export to Parquet. Its columns have the types that SQL gives them."""
+"""`flowlog export`: an export to Parquet. Its columns have the types that SQL gives them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads the topic or the table of an export, as rows of JSON or into a Parquet file."""
+"""`flowlog export`: reads the topic or the table of an export, as rows of JSON or into a Parquet file."""
 
 from __future__ import annotations
 

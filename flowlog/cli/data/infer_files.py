@@ -1,4 +1,4 @@
-"""What `flowlog infer` finds in files: the type of their rows, and the options that read them."""
+"""`flowlog infer` for files: finds the type of their rows, and the options that read them."""
 
 from __future__ import annotations
 

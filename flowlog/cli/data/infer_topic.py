@@ -1,4 +1,4 @@
-"""What `flowlog infer` finds in a topic: the type and the format of its values."""
+"""`flowlog infer` for a topic: finds the type and the format of its values."""
 
 from __future__ import annotations
 

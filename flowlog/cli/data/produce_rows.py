@@ -69,7 +69,7 @@ _Checked = tuple[RecordList, list[str]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecordRules:
-    """What turns a row into a record of the topic.
+    """The rules that turn a row into a record of the topic.
 
     key: of every record. encode: for another format than JSON. limit_bytes: of a key and its value.
     value_type: of the schema that `encode` writes. declared: see `PublishedTypes.json_fields`.

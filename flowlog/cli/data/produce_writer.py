@@ -1,4 +1,4 @@
-"""How `flowlog produce` hands lists of records to the cluster: as whole batches where it can."""
+"""Sends the records of `flowlog produce` to the cluster, as whole batches where it can."""
 
 from __future__ import annotations
 

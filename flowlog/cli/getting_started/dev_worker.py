@@ -1,4 +1,4 @@
-"""What a worker's process does under `flowlog dev` before it works; see `processes/reloading.py`."""
+"""Prepares a worker's process under `flowlog dev`; see `processes/reloading.py`."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ Answer = Literal["yes", "no", "nobody"]
 
 @dataclass(frozen=True, slots=True)
 class _Terms:
-    """What the parent tells a child through `VARIABLE`, so that it can open the link."""
+    """The parameters that the parent gives a child through `VARIABLE`, so that it can open the link."""
 
     descriptor: int
     role: Role

@@ -1,4 +1,4 @@
-"""Which of the app's processes run under `flowlog dev`, from a save until the new code works.
+"""Reloading in `flowlog dev`: decides which processes run, from a save until the new code works.
 
 A *candidate* imports the new code and decides what becomes of the state, while the earlier worker goes
 on. Usually it then becomes the worker. A recompute needs a *follower* for that, because the candidate's
@@ -21,7 +21,7 @@ from .watching import NamedFiles
 
 
 class Keyboard(Protocol):
-    """Where the user's answers come from."""
+    """The source of the user's answers."""
 
     def listen(self) -> bool:
         """Make the next typed line a `Typed` event. False if there is no terminal."""

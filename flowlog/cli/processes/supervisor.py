@@ -23,7 +23,7 @@ _FATAL: Final = frozenset({int(ExitCode.USAGE), int(ExitCode.AUTH)})
 
 @dataclass
 class RestartPolicy:
-    """How one worker is restarted: after 1, 2, 4 ... 30 s, at most 5 times in a row.
+    """The policy for restarting one worker: after 1, 2, 4 ... 30 s, at most 5 times in a row.
 
     The count is reset once a worker has run for a minute.
     """

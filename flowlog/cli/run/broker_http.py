@@ -106,7 +106,7 @@ def login_advice(error: ConfigError, profile: str) -> str:
 
 
 class BrokerRoutes(Collector):
-    """What the broker itself answers, and the way to the mounted apps."""
+    """The HTTP routes that the broker itself answers, and the way to the mounted apps."""
 
     def __init__(self, broker: socket.socket) -> None:
         self._broker = broker

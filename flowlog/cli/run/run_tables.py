@@ -1,4 +1,4 @@
-"""What `flowlog run` shows of an app without sinks: the first rows of its final tables and streams."""
+"""Shows the first rows of the final tables and streams, for `flowlog run` of an app without sinks."""
 
 from __future__ import annotations
 

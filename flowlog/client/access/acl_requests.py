@@ -1,4 +1,7 @@
-"""What people ask about ACLs, as entries and answers. Pure; the command line and the console share it."""
+"""Turns people's requests about ACLs into entries and answers.
+
+Pure; the command line and the console share it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""What a person may do. The cluster is asked on a connection with that person's own login.
+"""Checks the rights of a person who has logged in.
+
+The cluster is asked on a connection with that person's own login.
 
 The answers are the authorized operations of Metadata, DescribeGroups and DescribeCluster (KIP-430).
 Brokers report none for a resource that the person may not describe. A topic need not exist.

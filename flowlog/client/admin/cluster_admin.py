@@ -72,7 +72,7 @@ class Move(NamedTuple):
 
 
 class Problem(NamedTuple):
-    """What keeps a cluster from being healthy."""
+    """A problem that keeps a cluster from being healthy."""
 
     problem: str
     """no-controller, voter-away, broker-away, offline, under-replicated, unreachable, set-aside

@@ -1,4 +1,5 @@
-"""`Brokers`, the router: it finds leaders, coordinators and the controller, and keeps the links.
+"""Direct Kafka client. `Brokers`, the router: it finds leaders, coordinators and the controller,
+and keeps the links.
 
 Nothing moves unless the owner calls `pump` or `wait_for_topics`. The other methods never block: they
 return what is known, and start a lookup for what is not. `call.py` sends a request to a `Target`, and

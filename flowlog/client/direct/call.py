@@ -1,4 +1,5 @@
-"""A request to a `Target`: an `Attempt` sends it once, and a `Call` until a broker accepts or refuses it.
+"""Direct Kafka client. A request to a `Target`: an `Attempt` sends it once, and a `Call` until a
+broker accepts or refuses it.
 
 Neither blocks. The owner pumps the brokers until `due_s`, and polls.
 """

@@ -1,4 +1,5 @@
-"""The blocking start of a connection: TLS, the served versions, the login, and why it failed.
+"""Direct Kafka client. The blocking start of a connection: TLS, the served versions, the login, and
+why it failed.
 
 A `Link` takes over its socket after the login.
 """

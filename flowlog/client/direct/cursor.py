@@ -1,4 +1,7 @@
-"""`Cursor`: how far one partition is fetched and delivered, and what lies between. It does no I/O."""
+"""Direct Kafka client: how far one partition is fetched and delivered, and what lies between.
+
+It does no I/O.
+"""
 
 from __future__ import annotations
 

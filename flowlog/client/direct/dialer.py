@@ -1,4 +1,6 @@
-"""The blocking part of a link: connecting, the TLS handshake and the login, each in a thread."""
+"""Direct Kafka client. The blocking part of a link: connecting, the TLS handshake and the login,
+each in a thread.
+"""
 
 from __future__ import annotations
 

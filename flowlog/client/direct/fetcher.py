@@ -1,4 +1,4 @@
-"""`Fetcher`: reads the committed records of the partitions that it is given, from their leaders.
+"""Direct Kafka client: reads the committed records of the partitions that it is given, from their leaders.
 
 It has no thread. Each poll takes the responses that have arrived and sends the next requests, which
 the brokers answer while the caller computes. It retries for ever while a broker is away; `cut_off`
@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class Fetched(Generic[T]):
-    """What one poll has found."""
+    """The result of one poll."""
 
     records: dict[TopicPart, list[T]] = field(default_factory=dict)
     ends: dict[TopicPart, int] = field(default_factory=dict)

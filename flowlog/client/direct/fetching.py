@@ -1,4 +1,4 @@
-"""`Fetching`: keeps the cursors of a `Fetcher` filled, by Fetch and ListOffsets requests.
+"""Direct Kafka client: keeps the cursors of a `Fetcher` filled, by Fetch and ListOffsets requests.
 
 Each leader has two connections, with one request on each. Partitions that are read to their end
 share a fetch that the broker parks until records arrive. All others use the quick connection, so a

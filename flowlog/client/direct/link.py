@@ -1,4 +1,4 @@
-"""`Link`: one non-blocking, pipelined connection to a broker.
+"""Direct Kafka client: one non-blocking, pipelined connection to a broker.
 
 Requests are written and answered in the order of `send`. When the connection fails, all requests
 that have no response fail with it, and none is sent again: the caller knows what is safe to repeat.

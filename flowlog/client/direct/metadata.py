@@ -1,4 +1,4 @@
-"""What a client knows of a cluster: the addresses of its brokers, and the leaders of some topics."""
+"""The direct client's metadata: the addresses of its brokers, and the leaders of some topics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The requests that commit and read a group's offsets."""
+"""Direct Kafka client: the requests that commit and read a group's offsets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads partitions outside of any group, in whole batches."""
+"""Direct Kafka client: reads partitions outside of any group, in whole batches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Producer`: writes whole batches, each once and in order, whatever happens to leaders and links.
+"""Direct Kafka client: writes whole batches, each once and in order, whatever happens to leaders and links.
 
 A batch keeps its sequence number for good, and a broker knows the last five of a producer. So after
 any doubt a partition starts again at its oldest batch without a response, and ignores the responses

@@ -1,4 +1,6 @@
-"""What the messages of many APIs have in common: rows by topic, and error codes at every level."""
+"""Direct Kafka client. Helpers for the messages of many Kafka APIs: rows by topic, and error codes
+at every level.
+"""
 
 from __future__ import annotations
 

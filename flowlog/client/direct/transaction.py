@@ -1,4 +1,4 @@
-"""`TransactionalProducer`: batches and a group's offsets that readers see together or not at all.
+"""Direct Kafka client: batches and a group's offsets that readers see together or not at all.
 
 It speaks version 2 of the protocol (KIP-890) if the cluster has finalized it: brokers add partitions
 by themselves, and each commit gives a new epoch. Otherwise it adds them first, and keeps its epoch.

@@ -1,1 +1,1 @@
-"""Where consumer groups and share groups are, and how far they are behind."""
+"""The offsets and lag of consumer groups and share groups."""

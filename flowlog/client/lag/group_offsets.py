@@ -1,4 +1,4 @@
-"""How far a group is behind, in records and in seconds."""
+"""Computes a group's lag, in records and in seconds."""
 
 from __future__ import annotations
 

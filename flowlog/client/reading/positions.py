@@ -24,7 +24,7 @@ _FORMS: Final = (
 
 
 class Anchor(Enum):
-    """What a position's number counts from."""
+    """The point that a position's number counts from."""
 
     START = "start"
     END = "end"

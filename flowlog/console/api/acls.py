@@ -1,4 +1,4 @@
-"""ACLs: the list, adding and removing entries, and why a user may do something or not."""
+"""Web console API. ACLs: the list, adding and removing entries, and why a user may do something or not."""
 
 from __future__ import annotations
 

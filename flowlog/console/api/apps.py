@@ -1,4 +1,4 @@
-"""Apps: their workers, topology, tasks and errors."""
+"""Web console API. Apps: their workers, topology, tasks and errors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Brokers, the replicas on them, and the metadata quorum."""
+"""Web console API: brokers, the replicas on them, and the metadata quorum."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Consumer groups, their lag, and resets."""
+"""Web console API: consumer groups, their lag, and resets."""
 
 from __future__ import annotations
 

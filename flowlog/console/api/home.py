@@ -1,4 +1,4 @@
-"""The first page: whether all is well, and if not, where to look."""
+"""Web console API. The first page: whether all is well, and if not, where to look."""
 
 from __future__ import annotations
 

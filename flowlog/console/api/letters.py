@@ -1,4 +1,4 @@
-"""An app's dead letters: list, replay and drop, as `flowlog dlq` does."""
+"""Web console API. An app's dead letters: list, replay and drop, as `flowlog dlq` does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The progress of an app's rebuild and other operations, and the diff of a held version."""
+"""Web console API: the progress of an app's rebuild and other operations, and the diff of a held version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SQL over topics and tables, in the locked-down mode of `flowlog.sql`."""
+"""Web console API: SQL over topics and tables, in the locked-down mode of `flowlog.sql`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A topic's records: search, live tail, and produce. Only committed ones, unless asked."""
+"""Web console API. A topic's records: search, live tail, and produce.
+
+Only committed ones, unless asked.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The subjects of the schema registry, and their versions."""
+"""Web console API: the subjects of the schema registry, and their versions."""
 
 from __future__ import annotations
 

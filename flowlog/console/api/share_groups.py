@@ -1,4 +1,4 @@
-"""Share groups. They are read when a page asks, and are not sampled."""
+"""Web console API: share groups. They are read when a page asks, and are not sampled."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The apps' tables. A worker's answer is passed on as it is, so no number in it changes."""
+"""Web console API: the apps' tables.
+
+A worker's answer is passed on as it is, so no number in it changes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Topics. The list comes from memory; sizes are asked for afterwards, for the rows on the page."""
+"""Web console API: topics. The list comes from memory; sizes are asked for afterwards, for the rows
+on the page.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transactions: those that coordinators know, and those that hang."""
+"""Web console API. Transactions: those that coordinators know, and those that hang."""
 
 from __future__ import annotations
 

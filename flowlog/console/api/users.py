@@ -1,4 +1,4 @@
-"""SCRAM users. A password arrives only in a request's body, and is in no answer or command."""
+"""Web console API: SCRAM users. A password arrives only in a request's body, and is in no answer or command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Keeps a file's owner, group, mode and ACL when the sink replaces it, and hides its folder as well."""
+"""CSV and JSONL sinks: keeps a file's owner, group, mode and ACL when the sink replaces it, and
+hides its folder as well.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From a sink's rows to lines of text, and to the keys by which a table's lines are sorted."""
+"""CSV and JSONL sinks: converts rows to lines of text, and to the sort keys of a table's lines."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Spelling(msgspec.Struct, frozen=True):
 
 
 class Shape(msgspec.Struct, frozen=True):
-    """What all lines of a file have in common. It is stored. Only a table has `key_kinds`."""
+    """The layout that all lines of a file share. It is stored. Only a table has `key_kinds`."""
 
     spelling: Spelling
     names: tuple[str, ...]

@@ -1,4 +1,5 @@
-"""Keeps a file and its offsets together through kills, and notices what others have done to it.
+"""CSV and JSONL sinks: keeps a file and its offsets together through kills, and notices what others
+have done to it.
 
     .NAME.flowlog/lock          held for each look and each change
     .NAME.flowlog/keys-TOKEN    1. of a table: each line's sort key and length
@@ -80,7 +81,7 @@ class _State(_Format, frozen=True):
 
 
 class Found(NamedTuple):
-    """What is at the path. A file that is missing or empty has no version.
+    """The state of the file at the sink's path. A file that is missing or empty has no version.
 
     is_touched: it has content that no sink has written.
     stamp: it changes with the file.

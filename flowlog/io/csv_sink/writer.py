@@ -1,4 +1,6 @@
-"""Collects changes to a file, and saves them: after each batch for a worker, at the end for a draft."""
+"""CSV and JSONL sinks. Collects changes to a file, and saves them: after each batch for a worker,
+at the end for a draft.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What the SQL sink and the PostgreSQL source share."""
+"""Shared code of the SQL sink and the PostgreSQL source."""

@@ -1,4 +1,4 @@
-"""Recognizes the files of a project that was moved or copied to another folder.
+"""File source: recognizes the files of a project that was moved or copied to another folder.
 
 A position is named by its file's absolute path, and notes the folder of the code that declared the
 source. A file is the same if it has kept its place relative to that code:

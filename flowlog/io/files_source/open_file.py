@@ -35,7 +35,7 @@ _DAMAGE_CODES: Final = "INVALID_RECORD", "LINE_TOO_LONG"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reading:
-    """What `fl.io.files` was asked for."""
+    """The options of `fl.io.files`."""
 
     pattern: FilePattern
     format: Format | None

@@ -1,4 +1,6 @@
-"""How far a file was read. Its position is a count of rows, and their digest.
+"""The file source's record of how far a file was read.
+
+Its position is a count of rows, and their digest.
 
 To go on in a file, the rows that were read are read again and compared with the digest. So the rest of a
 file may grow or be corrected, and any change to what was read is noticed.
@@ -34,7 +36,7 @@ class Stamp(NamedTuple):
 
 
 class ForgottenFile(NamedTuple):
-    """What is kept of a file that has been missing for long, to know it if it comes back."""
+    """The record of a file that has been missing for long, to know it if it comes back."""
 
     modified_ns: int
     rows: int
@@ -42,7 +44,7 @@ class ForgottenFile(NamedTuple):
 
 
 class Position(msgspec.Struct, frozen=True):
-    """How far one file was read. It is a stored format, named by the file's absolute path.
+    """The read position in one file. It is a stored format, named by the file's absolute path.
 
     digest: SHA-256 of the rows that were read, each with an LF. gone_ms: since when the file is missing.
     damaged: the file's stamp when its damage was reported as a bad row.

@@ -1,4 +1,4 @@
-"""Which rows of which files are new, and what becomes of a file whose rows have changed.
+"""File source: finds and reads new rows, and handles files whose rows have changed.
 
 For example, after the 100 rows of a.csv were read:
 

@@ -1,4 +1,4 @@
-"""Gives a table the rows of its files, after some of them were saved with other rows."""
+"""File source: gives a table the rows of its files, after some of them were saved with other rows."""
 
 from __future__ import annotations
 

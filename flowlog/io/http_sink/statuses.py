@@ -1,4 +1,4 @@
-"""Classes each HTTP status other than 2xx as retry, bad row or stop.
+"""HTTP sink: classes each HTTP status other than 2xx as retry, bad row or stop.
 
 Sources: RFC 9110, section 15; RFC 4918 (423, 424); RFC 6585 (428, 429, 431); RFC 8470 (425).
 """

@@ -1,4 +1,6 @@
-"""The catalog: loading and creating tables, commits that are tried once, errors without secrets."""
+"""Iceberg sink. The catalog: loading and creating tables, commits that are tried once, errors
+without secrets.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `flowlog doctor` checks of an Iceberg sink. It creates no catalog, namespace or table."""
+"""The checks of `flowlog doctor` for an Iceberg sink. It creates no catalog, namespace or table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which errors of a catalog or its warehouse no retry mends. All others are retried.
+"""Iceberg sink: recognizes the permanent errors of a catalog or its warehouse. All others are retried.
 
 A REST catalog's statuses are from Iceberg's `rest-catalog-open-api.yaml`: 400, 401 and 403 stop, while
 409, 419, 429 and the server's failures are retried. OAuth's codes are from RFC 6749, section 5.2, and

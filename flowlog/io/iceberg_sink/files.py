@@ -1,4 +1,6 @@
-"""The data files that a commit adds and removes. Rows are replaced by rewriting their files.
+"""Iceberg sink: the data files that a commit adds and removes.
+
+Rows are replaced by rewriting their files.
 
 pyiceberg writes no delete files, and its `upsert` deletes nothing.
 """

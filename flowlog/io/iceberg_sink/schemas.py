@@ -1,4 +1,4 @@
-"""The schema of a new table, and whether that of an existing one takes a sink's columns."""
+"""Iceberg sink: the schema of a new table, and whether that of an existing one takes a sink's columns."""
 
 from __future__ import annotations
 

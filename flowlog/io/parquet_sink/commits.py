@@ -1,4 +1,4 @@
-"""How a partition's files appear exactly once, given only "create if absent".
+"""Parquet sink: makes a partition's files appear exactly once, given only "create if absent".
 
     _flowlog/SINK/PARTITION/FIRST-NEXT-TOKEN.staged     1. the rows, hidden from readers
     _flowlog/SINK/PARTITION/FIRST.commit                2. created if absent; names the staged file

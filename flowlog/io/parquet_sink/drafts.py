@@ -1,4 +1,6 @@
-"""A run's draft of a folder. Writers use it as their store, and it notes what they would change.
+"""Parquet sink: a run's draft of a folder.
+
+Writers use it as their store, and it notes what they would change.
 
     _flowlog/draft-APP-TOKEN.open          1. says that the draft exists
     _flowlog/draft-APP-TOKEN.N.staged      2. each new file, under a name that no reader matches

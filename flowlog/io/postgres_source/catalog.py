@@ -1,4 +1,4 @@
-"""Checks the server, and describes the table."""
+"""PostgreSQL source: checks the server, and describes the table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Connections to PostgreSQL, and commands whose results are read without blocking for long."""
+"""PostgreSQL source: connections to PostgreSQL, and commands whose results are read without
+blocking for long.
+"""
 
 from __future__ import annotations
 

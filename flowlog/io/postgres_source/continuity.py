@@ -1,4 +1,5 @@
-"""Finds out whether the server, the table and the publication still continue what the source read.
+"""PostgreSQL source: finds out whether the server, the table and the publication still continue
+what the source read.
 
 The slot says nothing of a restore, or of a change in the catalog. A catalog row's `xmin` shows a
 change even if it has been reverted since. `pgoutput.LogComparison` checks the log itself.
@@ -70,7 +71,7 @@ SELECT (SELECT json_object_agg(oid, relfilenode::bigint) FROM pg_class WHERE oid
 
 
 class ServerHistory(NamedTuple):
-    """Which server this is, and which timelines it has been on.
+    """A server's identity, and the timelines that it has been on.
 
     `ends`: the LSN at which the server's history leaves each earlier timeline.
     """

@@ -1,4 +1,4 @@
-"""The checks of a start that change nothing, for `flowlog doctor` and for a rebuild.
+"""PostgreSQL source: the checks of a start that change nothing, for `flowlog doctor` and for a rebuild.
 
 A worker may be reading, and moving the slot past the positions that these checks were given.
 """

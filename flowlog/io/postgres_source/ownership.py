@@ -1,4 +1,5 @@
-"""Records which source a publication belongs to, and removes it without harm to other readers.
+"""PostgreSQL source: records which source a publication belongs to, and removes it without harm to
+other readers.
 
 The record is the publication's comment. It commits together with the changes that it describes, and
 it outlasts the source's positions. A stored format.

@@ -1,4 +1,5 @@
-"""Admits the partitions that are added while the source follows a table, and finds empty ones.
+"""PostgreSQL source: admits the partitions that are added while the source follows a table, and
+finds empty ones.
 
 PostgreSQL sends nothing for the rows that a table has when it is attached, and its catalog does not
 say whether there were any. So the source counts a new partition's rows under a snapshot. The inserts

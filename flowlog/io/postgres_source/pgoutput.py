@@ -1,4 +1,5 @@
-"""Turns the messages of logical replication into changes, and counts how far they reach. No I/O.
+"""PostgreSQL source: turns the messages of logical replication into changes, and counts how far
+they reach. No I/O.
 
 Source: PostgreSQL's manual, "Streaming Replication Protocol" and "Logical Replication Message
 Formats". Version 1 of pgoutput sends each transaction whole, after its commit.

@@ -1,4 +1,4 @@
-"""What the source stores as its positions `origin` and `progress`. A stored format."""
+"""The PostgreSQL source's positions `origin` and `progress`. A stored format."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ class PublicationState(msgspec.Struct, frozen=True):
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """What was read. If any of it differs later, changes may have been missed.
+    """The identity of the data that the source has read.
+
+    If any of it differs later, changes may have been missed.
 
     membership: the oid of the table's entry in the publication; 0 if that is for all tables.
     columns: the number and the type of each column that is read, by name.
@@ -91,7 +93,7 @@ class RowCount(msgspec.Struct):
 
 
 class Progress(msgspec.Struct):
-    """How far the source is. An LSN is a position in PostgreSQL's write-ahead log.
+    """The source's read position. An LSN is a position in PostgreSQL's write-ahead log.
 
     lsn: all transactions that commit before it are done.
     open_lsn, open_count: so many changes are done of the transaction that commits there.

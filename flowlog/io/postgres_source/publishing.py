@@ -1,4 +1,5 @@
-"""Sets a table's replica identity and creates its publication, without making its writes fail.
+"""PostgreSQL source: sets a table's replica identity and creates its publication, without making
+its writes fail.
 
 PostgreSQL accepts any combination of identity and publications, and then refuses each UPDATE and
 DELETE if a publication leaves out a column of the identity. A row filter may only use columns of
@@ -66,7 +67,7 @@ class _ReplicaIdentity(NamedTuple):
 
 
 class _Obstacle(NamedTuple):
-    """Why writes fail under REPLICA IDENTITY FULL."""
+    """A reason why writes fail under REPLICA IDENTITY FULL."""
 
     cause: str
     remedy: str

@@ -1,4 +1,4 @@
-"""One run of the source: prepare the server, finish the snapshot, then follow the slot."""
+"""PostgreSQL source. One run of the source: prepare the server, finish the snapshot, then follow the slot."""
 
 from __future__ import annotations
 

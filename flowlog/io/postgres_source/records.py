@@ -1,4 +1,4 @@
-"""From the cells of a row, as PostgreSQL spells them, to a record."""
+"""PostgreSQL source: converts a row's cells, as the server spells them, to a record."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the source keeps in the server: checks it, creates it, and removes it."""
+"""PostgreSQL source: checks, creates and removes its replication slot and publication."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Creates, checks and drops replication slots.
+"""PostgreSQL source: creates, checks and drops replication slots.
 
 Source: PostgreSQL's manual, "pg_replication_slots" and "Logical Replication Failover".
 """

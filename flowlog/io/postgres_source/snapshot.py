@@ -1,4 +1,5 @@
-"""Copies a table's rows in the order of their key, and tells which changes the copy already has.
+"""PostgreSQL source: copies a table's rows in the order of their key, and tells which changes the
+copy already has.
 
 PostgreSQL's snapshot ends with its connection. So each attempt copies the next range of keys under a
 snapshot of its own. The slot is older than all of them, and a change from it counts only if the

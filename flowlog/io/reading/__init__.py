@@ -1,1 +1,1 @@
-"""What the sources share: finding files, and reading the rows of each format."""
+"""Shared code of the source connectors: finding files, and reading the rows of each format."""

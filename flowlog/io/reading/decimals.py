@@ -1,4 +1,6 @@
-"""Keeps NaN and the infinities from outside out of Decimal fields: one would spoil every sum."""
+"""Source connectors. Keeps NaN and the infinities from outside out of Decimal fields: one would
+spoil every sum.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The files that a pattern names."""
+"""Source connectors: the files that a pattern names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Files that cannot be read. Each stops only itself, and is named in the log and by `flowlog doctor`."""
+"""Source connectors: files that cannot be read.
+
+Each stops only itself, and is named in the log and by `flowlog doctor`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the readers of all file formats share: blocks of rows, and a file's bytes."""
+"""Shared code of the readers of all file formats: blocks of rows, and a file's bytes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The rows of JSON Lines, or of one JSON array of any size. A row keeps the digits of its numbers."""
+"""Source connectors: the rows of JSON Lines, or of one JSON array of any size.
+
+A row keeps the digits of its numbers.
+"""
 
 from __future__ import annotations
 

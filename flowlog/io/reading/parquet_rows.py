@@ -1,4 +1,4 @@
-"""The rows of a Parquet file as JSON. This module needs pyarrow."""
+"""Source connectors: the rows of a Parquet file as JSON. This module needs pyarrow."""
 
 from __future__ import annotations
 

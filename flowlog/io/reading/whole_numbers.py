@@ -1,4 +1,4 @@
-"""Reads `12.0` in JSON from outside as 12 where a class declares an `int`.
+"""Source connectors: reads `12.0` in JSON from outside as 12 where a class declares an `int`.
 
 pandas writes a column of integers so as soon as it has a gap. Only JSON that the class has refused is
 rewritten. As in CSV, a number with an exponent is not, and neither is one that a float may have rounded.

@@ -1,4 +1,4 @@
-"""Gives a table the columns and the key of edited code, when its rows are replaced.
+"""SQL sink: gives a table the columns and the key of edited code, when its rows are replaced.
 
 Only the columns that sinks have written are changed or dropped. The table itself stays, and so do its
 owner, rights, policies, indexes and triggers. A change that would take any of these away is refused.

@@ -1,4 +1,4 @@
-"""Connects to a sink's database, and turns its driver's errors into those that the worker knows."""
+"""SQL sink: connects to a sink's database, and turns its driver's errors into those that the worker knows."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the writer needs of each kind of database."""
+"""The interface that the SQL sink's writer needs of each kind of database."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ class Found(NamedTuple):
 
 @dataclass(slots=True)
 class TableChange:
-    """How a table has to change before its rows are replaced.
+    """The changes that a table needs before its rows are replaced.
 
     redefined: these columns get the type of a new column, allow NULL, and may lose their values.
     new_key: the new primary key, for which all rows are deleted. None if the key stays.
@@ -165,7 +165,7 @@ def look_up(
 
 
 class Dialect(ABC):
-    """What differs between the kinds of database.
+    """The operations that differ between the kinds of database.
 
     The methods that take a connection run within its transaction.
     """

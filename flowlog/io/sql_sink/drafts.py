@@ -1,4 +1,5 @@
-"""A run's drafts of the tables of one database: one open transaction, in which each batch is a savepoint.
+"""SQL sink. A run's drafts of the tables of one database: one open transaction, in which each batch
+is a savepoint.
 
 The drafts share it, because each would otherwise wait for locks that another keeps until the run's end.
 """

@@ -1,4 +1,4 @@
-"""Checks that raise ValueError for a value which a column would round or cut without an error."""
+"""SQL sink: checks that raise ValueError for a value which a column would round or cut without an error."""
 
 from __future__ import annotations
 

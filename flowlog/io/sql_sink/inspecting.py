@@ -1,4 +1,4 @@
-"""What `flowlog doctor`, `sink remove`, `dev` and `run` learn about a sink's database, and remove there."""
+"""Inspects and cleans up an SQL sink's database, for `flowlog doctor`, `sink remove`, `dev` and `run`."""
 
 from __future__ import annotations
 

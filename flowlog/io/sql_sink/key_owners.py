@@ -1,4 +1,4 @@
-"""The table `flowlog_keys`, which holds the owners of `io.writing.equal_keys`."""
+"""SQL sink: the table `flowlog_keys`, which holds the owners of `io.writing.equal_keys`."""
 
 from __future__ import annotations
 

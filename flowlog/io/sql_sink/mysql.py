@@ -1,4 +1,4 @@
-"""MySQL and MariaDB: rows go in by INSERT statements with many rows each."""
+"""The SQL sink for MySQL and MariaDB: rows go in by INSERT statements with many rows each."""
 
 from __future__ import annotations
 

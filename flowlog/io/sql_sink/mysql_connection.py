@@ -1,4 +1,4 @@
-"""A session with MySQL or MariaDB that does not depend on the server's defaults."""
+"""SQL sink: a session with MySQL or MariaDB that does not depend on the server's defaults."""
 
 from __future__ import annotations
 

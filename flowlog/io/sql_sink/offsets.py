@@ -1,4 +1,4 @@
-"""A sink's rows in the table `flowlog_offsets`.
+"""SQL sink: a sink's rows in the table `flowlog_offsets`.
 
 A row whose `sink` begins with "checksum of" has a `SinkBatch.checksum` in place of an offset. The rows
 of partition -1 are marks, which say something about the whole target. Those of partition -2 name the
@@ -30,7 +30,7 @@ _OF_COLUMNS: Final = -2
 
 
 class ColumnRole(IntEnum):
-    """What a column was to the sink that has written it."""
+    """A column's role in the sink that has written it."""
 
     OPTIONAL = 0
     REQUIRED = 1

@@ -1,4 +1,4 @@
-"""The tables that sinks keep beside their targets. They are stored formats."""
+"""SQL sink: the tables that sinks keep beside their targets. They are stored formats."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""PostgreSQL: rows go in by COPY. Upserts and deletes go through temporary tables."""
+"""The SQL sink for PostgreSQL: rows go in by COPY. Upserts and deletes go through temporary tables."""
 
 from __future__ import annotations
 

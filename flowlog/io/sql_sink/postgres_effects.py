@@ -1,4 +1,4 @@
-"""Notices writes that PostgreSQL's row security, triggers or rules drop without an error.
+"""SQL sink: notices writes that PostgreSQL's row security, triggers or rules drop without an error.
 
 A count that is too low proves nothing: a key may be absent already, and a trigger may skip a row that
 has not changed, move it to another table, or mark it as deleted.

@@ -1,4 +1,4 @@
-"""Keeps keys apart that `citext` or a nondeterministic collation of PostgreSQL finds equal.
+"""SQL sink: keeps keys apart that `citext` or a nondeterministic collation of PostgreSQL finds equal.
 
 Some types store a text in their own spelling. The table then cannot tell two keys apart, so the sink
 warns of a key that is spelled otherwise.

@@ -1,4 +1,4 @@
-"""Which columns of PostgreSQL hold a kind of value, and the checks that keep each value exact.
+"""The SQL sink's conversion of values for PostgreSQL columns, with checks that keep them exact.
 
 The server refuses what overflows. Only what it would round or cut is checked here.
 """

@@ -1,4 +1,4 @@
-"""A sink's rows in the table `flowlog_postponed`; see `PostponingWriter`.
+"""SQL sink: a sink's rows in the table `flowlog_postponed`; see `PostponingWriter`.
 
 Each row repeats its partition's offset. If the two differ, a worker that did not know of the row has
 written since, perhaps a later change of the same key. Such a row is stale, and is never written.

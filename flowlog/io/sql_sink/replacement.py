@@ -1,4 +1,6 @@
-"""Replaces the rows of one table within a draft: what happens before the sinks write, and afterwards."""
+"""SQL sink. Replaces the rows of one table within a draft: what happens before the sinks write, and
+afterwards.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Counts the rows that sinks have put into a table, so that the rows of others show as a difference."""
+"""SQL sink: counts the rows that sinks have put into a table, so that the rows of others show as a
+difference.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tells a trigger that drops a change from a trigger that stores the change in another way."""
+"""SQL sink: tells a trigger that drops a change from a trigger that stores the change in another way."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SQLite's dialect: how its tables are created, checked and written.
+"""SQL sink. SQLite's dialect: how its tables are created, checked and written.
 
 A column changes values by its affinity, so each kind needs certain affinities.
 Source: https://www.sqlite.org/datatype3.html, section 3.

@@ -1,4 +1,4 @@
-"""Changes of a SQLite table for which ALTER TABLE has no form: another type, or another primary key.
+"""SQL sink. Changes of a SQLite table for which ALTER TABLE has no form: another type, or another primary key.
 
 Both follow "Making Other Kinds Of Table Schema Changes" in https://www.sqlite.org/lang_altertable.html.
 They apply only to definitions that are spelled as the sink spells them, so nothing of a user's is lost.

@@ -1,4 +1,4 @@
-"""Finds out which of a table's earlier rows the new results no longer have.
+"""SQL sink: finds out which of a table's earlier rows the new results no longer have.
 
 When a draft begins to replace a table's rows, all of them are *stale*. A row that the sink writes again
 is no longer stale, and keeps its id and its other columns. The rest are deleted at the draft's end.

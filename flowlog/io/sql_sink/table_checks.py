@@ -1,4 +1,4 @@
-"""Checks that an existing table fits a sink's rows, for a worker and for `flowlog doctor`."""
+"""SQL sink: checks that an existing table fits a sink's rows, for a worker and for `flowlog doctor`."""
 
 from __future__ import annotations
 

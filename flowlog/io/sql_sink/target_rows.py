@@ -1,4 +1,4 @@
-"""Looks at all rows of a sink's table, or deletes them, whatever its columns are."""
+"""SQL sink: looks at all rows of a sink's table, or deletes them, whatever its columns are."""
 
 from __future__ import annotations
 

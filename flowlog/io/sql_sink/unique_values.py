@@ -1,4 +1,4 @@
-"""Upserts rows in an order that a table's other unique indexes accept. It deletes no row.
+"""SQL sink: upserts rows in an order that a table's other unique indexes accept. It deletes no row.
 
 A row comes after the row that gives up its value. Rows that swap values first get placeholders, which
 never outlast the transaction.

@@ -1,4 +1,4 @@
-"""Creates a sink's tables, and writes each batch with its offset in one transaction."""
+"""SQL sink: creates a sink's tables, and writes each batch with its offset in one transaction."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What one scan means: where each position has gone, and what each file without a position is.
+"""`fl.io.tail`: assigns read positions to the files of a scan, and classifies the other files.
 
 Such a file is a copy, a log of its own, none of ours, or a file that a log had and lost between two
 scans. The last takes evidence that the log was rotated; a similar name is not enough.

@@ -1,4 +1,7 @@
-"""When a file was made. That time tells a file from an earlier one with the same inode."""
+"""`fl.io.tail`: finds a file's creation time.
+
+That time tells a file from an earlier one with the same inode.
+"""
 
 from __future__ import annotations
 

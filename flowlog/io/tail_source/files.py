@@ -1,4 +1,4 @@
-"""A log file's identity and content, and the position that is stored for it."""
+"""`fl.io.tail`: a log file's identity and content, and the position that is stored for it."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ Naming = Literal["same", "appended", "inserted", "declared"]
 
 
 class Position(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How far one log file was read.
+    """The read position in one log file.
 
     A stored format. The release 02b56778 has the fields up to `is_rotated`, and ignores the others.
 

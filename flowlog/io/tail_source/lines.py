@@ -1,4 +1,4 @@
-"""The lines of one log file after a position."""
+"""`fl.io.tail`: the lines of one log file after a position."""
 
 from __future__ import annotations
 

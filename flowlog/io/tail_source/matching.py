@@ -1,4 +1,4 @@
-"""Finds the file of each position by identity and content, and tells copies from other files."""
+"""`fl.io.tail`: finds the file of each position by identity and content, and tells copies from other files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Follows logs: scans for their files, and turns the lines after each position into chunks."""
+"""`fl.io.tail`. Follows logs: scans for their files, and turns the lines after each position into chunks."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Chunks = Generator[Chunk[Any, Any], None, None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Following:
-    """What `fl.io.tail` was asked for.
+    """The options of `fl.io.tail`.
 
     record_of: from a log, a line, and whether the next record continues it. None skips the line.
     """

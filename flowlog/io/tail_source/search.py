@@ -1,4 +1,6 @@
-"""Where a log's rotated files may be. A name only makes a file a candidate, and decides nothing.
+"""`fl.io.tail`: searches for a log's rotated files.
+
+A name only makes a file a candidate, and decides nothing.
 
 Names cannot be ignored, because nothing else connects a log with a file that was created and
 rotated while no worker ran. Reading every new file in the folder would publish other programs'

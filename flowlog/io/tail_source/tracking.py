@@ -1,4 +1,4 @@
-"""Keeps the positions of a run of `tail` with their files, from one scan to the next."""
+"""`fl.io.tail`: keeps the positions of a run of `tail` with their files, from one scan to the next."""
 
 from __future__ import annotations
 

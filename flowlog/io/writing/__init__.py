@@ -1,1 +1,1 @@
-"""What the sinks share: turning a sink's keys and values into columns."""
+"""Shared code of the sink connectors: turning a sink's keys and values into columns."""

@@ -1,4 +1,4 @@
-"""From a sink's tuples to Arrow tables. A value is stored exactly, or its row is refused."""
+"""Converts a sink's tuples to Arrow tables. A value is stored exactly, or its row is refused."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ Decimals = Mapping[str, tuple[int, int]]
 
 @dataclass(frozen=True, slots=True)
 class ColumnOptions:
-    """What a sink's user has said about its columns."""
+    """The user's options for a sink's columns."""
 
     key: KeyNames
     timestamp: str | None

@@ -1,4 +1,4 @@
-"""From a sink's key type and value type to columns, and from its rows to tuples.
+"""Maps a sink's key type and value type to columns, and converts its rows to tuples.
 
 The key's columns come first, then the value's. A class gives a column for each field, by its name in
 Python. Any other key is the column `key` (a tuple: `key_0`, `key_1`, ...), and any other value the

@@ -1,4 +1,4 @@
-"""Keeps two keys of a table from sharing one row of a target.
+"""Sink connectors: keeps two keys of a table from sharing one row of a target.
 
 An app compares keys as bytes, so 10.5 and 10.50 are two keys, and so is one instant in two zones.
 A target compares values. The spelling that comes first owns the target's row until it is deleted.

@@ -1,4 +1,6 @@
-"""Parses the schemas of a `State`, finds equal ones, and checks a new one against earlier ones."""
+"""Schema registry: parses the schemas of a `State`, finds equal ones, and checks a new one against
+earlier ones.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What each request that changes the registry writes. Each function raises RefusedError to refuse."""
+"""Schema registry: decides which records each changing request writes.
+
+Each function raises RefusedError to refuse.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Subjects have no ACLs of their own: they follow those of their topics.
+"""Schema registry. Subjects have no ACLs of their own: they follow those of their topics.
 
 A right on the registry's own topic counts for every subject.
 """

@@ -1,4 +1,4 @@
-"""Confluent's REST API. The routes are listed in docs/operating/registry.md."""
+"""Schema registry: Confluent's REST API. The routes are listed in docs/operating/registry.md."""
 
 from __future__ import annotations
 

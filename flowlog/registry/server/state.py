@@ -1,4 +1,6 @@
-"""What the registry knows, and the records that say so. Keys and values are JSON, as Confluent writes them.
+"""The schema registry's state, and the records that store it.
+
+Keys and values are JSON, as Confluent writes them.
 
 keytype          the key also has    the value; null removes it
 SCHEMA           subject, version    subject, version, id, schema, schemaType, references, deleted

@@ -1,4 +1,7 @@
-"""One module for each type of schema. Each has a `Parsed`, and imports its library on first use."""
+"""Schema registry: one module for each type of schema.
+
+Each has a `Parsed`, and imports its library on first use.
+"""
 
 from __future__ import annotations
 

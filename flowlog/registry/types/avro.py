@@ -1,4 +1,4 @@
-"""Avro: fastavro writes and reads, and Apache's library checks compatibility."""
+"""Schema registry. Avro: fastavro writes and reads, and Apache's library checks compatibility."""
 
 from __future__ import annotations
 

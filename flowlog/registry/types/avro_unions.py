@@ -1,4 +1,4 @@
-"""Chooses the branch of an Avro union whose branches a value does not tell apart.
+"""Schema registry: chooses the branch of an Avro union whose branches a value does not tell apart.
 
 fastavro takes the first that fits, which would turn a `Debit{cents}` into a `Credit{cents}`. Such a
 dict names its branch under the key "-type", as is fastavro's convention. Without that it is refused.

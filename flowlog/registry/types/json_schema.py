@@ -1,4 +1,6 @@
-"""JSON Schema. A `$ref` leads into the schema or to a registered reference, never to a URL or a file."""
+"""Schema registry: JSON Schema. A `$ref` leads into the schema or to a registered reference, never
+to a URL or a file.
+"""
 
 from __future__ import annotations
 

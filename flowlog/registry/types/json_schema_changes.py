@@ -1,4 +1,4 @@
-"""Whether one JSON Schema accepts all that another accepts.
+"""Schema registry: checks whether one JSON Schema accepts all that another accepts.
 
 No method decides that for all schemas. Each of the reader's keywords must follow from the writer's by a
 rule here, or be the same in both. Whatever is left is reported as a change that cannot be judged.

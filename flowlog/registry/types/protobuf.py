@@ -1,4 +1,4 @@
-"""Protobuf: a schema is a .proto file, as text or as the base64 of its `FileDescriptorProto`.
+"""Schema registry. Protobuf: a schema is a .proto file, as text or as the base64 of its `FileDescriptorProto`.
 
 A payload begins with the path to its message among the file's, in zigzag varints:
 

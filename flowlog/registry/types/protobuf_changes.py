@@ -1,4 +1,7 @@
-"""Whether one .proto file reads what another wrote. Fields are matched by number, as on the wire."""
+"""Schema registry: checks whether one .proto file reads what another wrote.
+
+Fields are matched by number, as on the wire.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A `FileDescriptorProto` as the text of a .proto file.
+"""Schema registry: a `FileDescriptorProto` as the text of a .proto file.
 
 It leaves out groups, extensions and editions. Its caller compiles the text to see that nothing is lost.
 """

@@ -1,4 +1,6 @@
-"""The start of a connection: TLS, the protocol's version, and the login, all as `[http]` sets them."""
+"""`flowlog sql --listen`. The start of a connection: TLS, the protocol's version, and the login,
+all as `[http]` sets them.
+"""
 
 from __future__ import annotations
 

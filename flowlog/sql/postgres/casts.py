@@ -1,4 +1,4 @@
-"""Corrects or refuses the casts that round in DuckDB, but not in PostgreSQL.
+"""`flowlog sql --listen`: corrects or refuses the casts that round in DuckDB, but not in PostgreSQL.
 
 In DuckDB, FLOAT has four bytes, and NUMERIC has three decimals. No type of DuckDB can stand in for
 PostgreSQL's NUMERIC, whose values each have their own scale.

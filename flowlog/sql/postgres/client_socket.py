@@ -1,4 +1,6 @@
-"""A client's socket: whole messages in, buffered bytes out, and a deadline for each wait."""
+"""`flowlog sql --listen`. A client's socket: whole messages in, buffered bytes out, and a deadline
+for each wait.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The statements that need no child: transactions, settings, and what pools send to idle connections.
+"""`flowlog sql --listen`. The statements that need no child: transactions, settings, and what pools
+send to idle connections.
 
 A transaction only groups settings and portals. Each query reads what is committed when it starts,
 which is PostgreSQL's level READ COMMITTED. A single query is also REPEATABLE READ, so PostgreSQL's

@@ -1,4 +1,6 @@
-"""Answers the messages of a client that has logged in: simple queries, and extended ones in steps."""
+"""`flowlog sql --listen`. Answers the messages of a client that has logged in: simple queries, and
+extended ones in steps.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Errors with the SQLSTATE by which PostgreSQL's clients tell them apart."""
+"""`flowlog sql --listen`: errors with the SQLSTATE by which PostgreSQL's clients tell them apart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Converts values between DuckDB's text and PostgreSQL's text and binary forms.
+"""`flowlog sql --listen`: converts values between DuckDB's text and PostgreSQL's text and binary forms.
 
 No date or decimal of a result becomes a Python object, whose range or precision could be too small.
 Functions that read a client's value raise ValueError, ArithmeticError, LookupError or struct.error.

@@ -1,4 +1,4 @@
-"""Finds the types of the parameters that a client left open, from DuckDB's plans."""
+"""`flowlog sql --listen`: finds the types of the parameters that a client left open, from DuckDB's plans."""
 
 from __future__ import annotations
 

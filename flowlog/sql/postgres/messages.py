@@ -1,4 +1,7 @@
-"""The messages of protocol 3.0, as bytes. Each is a letter, its length in 4 bytes, and its fields."""
+"""`flowlog sql --listen`: the messages of protocol 3.0, as bytes.
+
+Each is a letter, its length in 4 bytes, and its fields.
+"""
 
 from __future__ import annotations
 

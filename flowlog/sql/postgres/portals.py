@@ -1,4 +1,4 @@
-"""The result of a running statement, which a client may fetch in parts."""
+"""`flowlog sql --listen`: the result of a running statement, which a client may fetch in parts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""What the server asks of a locked child, and the replies: a heading, rows, and then warnings."""
+"""`flowlog sql --listen`. Requests to a locked child process, and the replies: a heading, rows, and
+then warnings.
+"""
 
 from __future__ import annotations
 

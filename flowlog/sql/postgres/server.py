@@ -1,4 +1,6 @@
-"""Accepts clients, each in a thread, and sends their statements to a pool of locked children."""
+"""`flowlog sql --listen`: accepts clients, each in a thread, and sends their statements to a pool
+of locked children.
+"""
 
 from __future__ import annotations
 

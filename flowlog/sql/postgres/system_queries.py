@@ -1,4 +1,5 @@
-"""Translates a query of the catalogue, which clients write in PostgreSQL's dialect, for DuckDB.
+"""`flowlog sql --listen`: translates a query of the catalogue, which clients write in PostgreSQL's
+dialect, for DuckDB.
 
 A query of topics and tables is never translated. The locked session checks the translation like
 any other statement.

@@ -1,4 +1,5 @@
-"""The part of PostgreSQL's catalogue that clients read to list schemas, tables, columns and types.
+"""`flowlog sql --listen`: the part of PostgreSQL's catalogue that clients read to list schemas,
+tables, columns and types.
 
 Each table and function is made in the statement's own session, if the statement uses it. Its name
 there starts with `PREFIX`, so that it is never taken for DuckDB's own catalogue.

@@ -1,4 +1,4 @@
-"""Reads the statements that wrap a query: COPY TO STDOUT, and those of cursors."""
+"""`flowlog sql --listen`. Reads the statements that wrap a query: COPY TO STDOUT, and those of cursors."""
 
 from __future__ import annotations
 

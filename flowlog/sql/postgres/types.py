@@ -1,4 +1,6 @@
-"""The PostgreSQL type for each type of DuckDB. What no such type holds exactly is sent as text.
+"""`flowlog sql --listen`: the PostgreSQL type for each type of DuckDB.
+
+What no such type holds exactly is sent as text.
 
 psycopg's adapters cannot encode the values: they go through Python's types, which have no months in
 an interval, no infinite date and no year before 1.

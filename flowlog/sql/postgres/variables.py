@@ -1,4 +1,7 @@
-"""The settings of a connection. A value that would change answers is applied, or else refused."""
+"""`flowlog sql --listen`: the settings of a connection.
+
+A value that would change answers is applied, or else refused.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a run of `check` leaves in the app's topics and tables, and how two runs differ."""
+"""`fl.testing.check`: collects what a run leaves in topics and tables, and compares two runs."""
 
 from __future__ import annotations
 

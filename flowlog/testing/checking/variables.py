@@ -1,4 +1,4 @@
-"""Gives each simulated worker its own global variables, as a process has.
+"""`fl.testing.check`: gives each simulated worker its own global variables, as a process has.
 
 Only variables that the app's functions name are found, and only plain containers are copied. Other
 objects stay shared, like a database that all workers use.

@@ -1,4 +1,6 @@
-"""Feeds numbered records through a connector, with a fault in each portion, and counts what arrives."""
+"""Connector test kit: feeds numbered records through a connector, with a fault in each portion, and
+counts what arrives.
+"""
 
 from __future__ import annotations
 

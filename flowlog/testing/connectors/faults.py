@@ -1,4 +1,4 @@
-"""A broker and workers for one connector, and the faults that they suffer."""
+"""Connector test kit: a broker and workers for one connector, and the faults that they suffer."""
 
 from __future__ import annotations
 

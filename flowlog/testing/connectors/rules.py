@@ -1,4 +1,7 @@
-"""Checks that a connector is safe on a system that others use too. It needs no broker and no worker."""
+"""Connector test kit: checks that a connector is safe on a system that others use too.
+
+It needs no broker and no worker.
+"""
 
 from __future__ import annotations
 

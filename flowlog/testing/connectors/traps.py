@@ -1,4 +1,4 @@
-"""Connectors that freeze their process at a chosen moment.
+"""Connector test kit: connectors that freeze their process at a chosen moment.
 
 Kills at random times rarely fall between a write and its acknowledgement, and almost never make a
 paused worker write after its successor. The processes are real, because connectors use sockets,

@@ -1,4 +1,4 @@
-"""A worker in a process of its own, which loads its app and then waits to be started.
+"""Connector test kit: a worker in a process of its own, which loads its app and then waits to be started.
 
 The two sides exchange lines over the child's standard input and output. The child commits and
 exits when its input ends.

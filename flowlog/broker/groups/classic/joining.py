@@ -1,4 +1,4 @@
-"""JoinGroup handling: admit a member, park it, or return the current generation.
+"""Classic consumer groups. JoinGroup handling: admit a member, park it, or return the current generation.
 
 Source: `classicGroupJoinToClassicGroup` and what it calls, `GroupMetadataManager` in apache/kafka.
 KIP-394 (a member id before joining), KIP-345 (static members), KIP-814 (skipping the assignment).

@@ -1,4 +1,4 @@
-"""Member removal: by LeaveGroup, or by a session, join or sync timeout.
+"""Classic consumer groups. Member removal: by LeaveGroup, or by a session, join or sync timeout.
 
 Source: `classicGroupLeaveToClassicGroup`, `GroupMetadataManager` in apache/kafka; KIP-345 (removal
 by instance id, batches), KIP-800 (reasons).

@@ -1,4 +1,5 @@
-"""The phases of a rebalance: prepare, wait for members to join, hand out a new generation.
+"""Classic consumer groups. The phases of a rebalance: prepare, wait for members to join, hand out a
+new generation.
 
     prepare ──► members join ──► complete_join ──► leader syncs ──► assign
                  (deadline)                          (deadline)

@@ -1,4 +1,4 @@
-"""Reconciliation: a member moves towards its target assignment, one response at a time.
+"""KIP-848 groups. Reconciliation: a member moves towards its target assignment, one response at a time.
 
     stable ──► unrevoked: gives up first, stays in its epoch
        │           │ no longer reports what it was asked to give up

@@ -1,4 +1,4 @@
-"""A classic group in Kafka's bytes.
+"""Encodes and decodes a classic group in `__consumer_offsets`, in Kafka's format.
 
     key    version i16 (2) | group string
     value  version i16 (3) | protocol type string | generation i32 | protocol string?

@@ -1,4 +1,6 @@
-"""A KIP-848 group in Kafka's bytes. Every value is version 0 with flexible fields.
+"""Encodes and decodes a KIP-848 group in `__consumer_offsets`, in Kafka's format.
+
+Every value is version 0 with flexible fields.
 
     key 3   group              value  epoch i32 | tag 0: metadata hash i64
     key 5   group, member      value  instance?, rack?, client id, client host, topics [],

@@ -1,4 +1,4 @@
-"""A committed offset in Kafka's bytes.
+"""Encodes and decodes a committed offset in `__consumer_offsets`, in Kafka's format.
 
     key    version i16 (1) | group string | topic string | partition i32
     value  version i16 (4) | offset i64 | leader epoch i32 | metadata compact string

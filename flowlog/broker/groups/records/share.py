@@ -1,4 +1,6 @@
-"""A share group in Kafka's bytes. Every value is version 0 with flexible fields.
+"""Encodes and decodes a share group in `__consumer_offsets`, in Kafka's format.
+
+Every value is version 0 with flexible fields.
 
     key 10  group, member      value  rack?, client id, client host, topics []
     key 11  group              value  epoch i32, metadata hash i64

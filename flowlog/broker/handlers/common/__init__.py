@@ -1,1 +1,1 @@
-"""What several handlers share, such as a request's context, parked requests and quotas."""
+"""Shared code of the API handlers, such as a request's context, parked requests and quotas."""

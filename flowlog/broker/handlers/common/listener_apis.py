@@ -1,4 +1,4 @@
-"""Which APIs a listener serves. Source: `listeners` in Kafka's request schemas."""
+"""Decides which APIs a listener serves. Source: `listeners` in Kafka's request schemas."""
 
 from __future__ import annotations
 

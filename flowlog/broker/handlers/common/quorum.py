@@ -1,4 +1,4 @@
-"""What requests about the metadata quorum have in common: one topic, one partition, one cluster."""
+"""Shared code for requests about the metadata quorum: one topic, one partition, one cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Record acquisition: which records of a log read a member acquires, and the state of the rest.
+"""Share groups. Record acquisition: which records of a log read a member acquires, and the state of the rest.
 
 Released records come before new ones. Where whole batches of the log may be delivered, the last of
 them comes whole, so that the client need not be sent the same bytes twice.

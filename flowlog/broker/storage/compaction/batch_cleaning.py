@@ -1,4 +1,4 @@
-"""Cleaning one batch: it is kept as is, rewritten with fewer records, or dropped.
+"""Log compaction. Cleaning one batch: it is kept as is, rewritten with fewer records, or dropped.
 
 Offsets never change: a rewritten batch keeps its base offset and last offset delta, a kept record
 its delta. Tombstones and markers that have no delete horizon get one in the base timestamp
@@ -29,7 +29,7 @@ from .offset_map import OffsetMap, Walked, plain_records, walk_chosen, walk_reco
 
 
 class AbortedData:
-    """Which batches belong to transactions that were aborted."""
+    """Tells which batches belong to transactions that were aborted."""
 
     def __init__(self, aborted: Iterable[tuple[int, int, int, int]]) -> None:
         self._extents: dict[int, list[tuple[int, int]]] = defaultdict(list)

@@ -1,4 +1,4 @@
-"""A cleaning job for one log and its results: plain data, sent as JSON lines."""
+"""Log compaction. A cleaning job for one log and its results: plain data, sent as JSON lines."""
 
 from __future__ import annotations
 

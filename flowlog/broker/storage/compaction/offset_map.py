@@ -1,4 +1,4 @@
-"""The offset map: for each key of the dirty range, where its last record is."""
+"""Log compaction. The offset map: for each key of the dirty range, where its last record is."""
 
 from __future__ import annotations
 

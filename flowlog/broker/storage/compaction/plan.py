@@ -1,4 +1,4 @@
-"""Which part of a log is to be cleaned, whether it is worth it, and the job for the cleaner.
+"""Log compaction: decides which part of a log to clean, if it is worth it, and builds the job.
 
 Source: LogCleanerManager.cleanableOffsets and LogToClean in apache/kafka.
 """

@@ -1,4 +1,4 @@
-"""What the logs of one data directory share: files, descriptors, loaded indexes, and its health."""
+"""The shared resources of a data directory's logs: files, descriptors, loaded indexes, and its health."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ DAMAGES_REPORTED_MAX: Final = 100
 
 
 class DirectoryHealth:
-    """Whether a data directory is online; once offline, it stays offline."""
+    """Tracks whether a data directory is online; once offline, it stays offline."""
 
     __slots__ = ("_files", "_removed", "directory", "failure")
 

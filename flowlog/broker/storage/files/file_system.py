@@ -33,7 +33,7 @@ class DirEntry:
 
 
 class Readable(Protocol):
-    """What reading needs of a file."""
+    """The interface of a file that can be read."""
 
     def pread(self, size: int, position: int) -> bytes: ...
 

@@ -1,4 +1,4 @@
-"""Checks on each scanned batch: checksum, offsets, leader epochs, records."""
+"""Log inspection. Checks on each scanned batch: checksum, offsets, leader epochs, records."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a data directory's own files say of its partitions, read leniently."""
+"""Log inspection: leniently reads what a data directory's own files say of its partitions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The findings that checks report, and the context that checks need."""
+"""Log inspection: the findings that checks report, and the context that checks need."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class LostOffsets(NamedTuple):
 
 
 class TopicFacts(NamedTuple):
-    """What the metadata log says of a topic."""
+    """A topic as the metadata log describes it."""
 
     name: str
     is_compacted: bool = False
@@ -53,7 +53,7 @@ def _do_nothing() -> None:
 
 @dataclass(frozen=True, slots=True)
 class PartitionContext:
-    """What is known of a partition from outside its folder. All but `is_in_use` may be unknown.
+    """Facts about a partition from outside its folder. All but `is_in_use` may be unknown.
 
     While a broker runs, or after an unclean stop, the log is ahead of its auxiliary files: the
     active segment has no indexes on disk, and leader epochs and snapshots are written with the next

@@ -1,4 +1,4 @@
-"""Checks every file in a partition's folder, on its own and against the others."""
+"""Log inspection: checks every file in a partition's folder, on its own and against the others."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks a segment's `.log` file with its indexes, in one pass."""
+"""Log inspection: checks a segment's `.log` file with its indexes, in one pass."""
 
 from __future__ import annotations
 

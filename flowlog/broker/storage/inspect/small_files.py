@@ -1,4 +1,4 @@
-"""The small files beside the segments: snapshots, checkpoints, `partition.metadata`.
+"""Log inspection. The small files beside the segments: snapshots, checkpoints, `partition.metadata`.
 
 Text files carry no checksum. The check is that they are exactly what flowlog (or Kafka) would write
 for their content, and that it fits the log.

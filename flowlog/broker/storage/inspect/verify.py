@@ -1,4 +1,4 @@
-"""Check whatever a path is: a data directory, a partition's folder, or one file in one."""
+"""Log inspection. Check whatever a path is: a data directory, a partition's folder, or one file in one."""
 
 from __future__ import annotations
 

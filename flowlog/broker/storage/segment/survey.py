@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class ScanStart(NamedTuple):
-    """Where a scan begins, and the indexes of the batches before that."""
+    """The start of a scan, and the indexes of the batches before that."""
 
     position: int
     next_offset: int

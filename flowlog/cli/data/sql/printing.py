@@ -1,4 +1,4 @@
-"""Runs statements, and prints their results, progress and warnings."""
+"""`flowlog sql`: runs statements, and prints their results, progress and warnings."""
 
 from __future__ import annotations
 

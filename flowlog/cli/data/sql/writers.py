@@ -1,4 +1,4 @@
-"""The results of a statement as a table, CSV, JSON or Parquet, a batch at a time."""
+"""`flowlog sql`: the results of a statement as a table, CSV, JSON or Parquet, a batch at a time."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _NOT_FINITE: Final = re.compile(r'("(?:[^"\\]|\\.)*+")|-?(?:NaN|Infinity)')
 
 @dataclass(frozen=True, slots=True)
 class Style:
-    """How a `Writer` formats its output.
+    """The formatting options of a `Writer`.
 
     `is_shown`: the output is a terminal, so control characters are escaped.
     """

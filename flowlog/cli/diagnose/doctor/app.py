@@ -1,4 +1,6 @@
-"""Checks an app: its code against its stored state, its topics, workers, lag, errors and steps."""
+"""`flowlog doctor`. Checks an app: its code against its stored state, its topics, workers, lag,
+errors and steps.
+"""
 
 from __future__ import annotations
 

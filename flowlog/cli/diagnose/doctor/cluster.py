@@ -1,4 +1,6 @@
-"""Checks the cluster: what `flowlog cluster health` does, versions, retention, the clock, hanging transactions."""
+"""`flowlog doctor`. Checks the cluster: what `flowlog cluster health` does, versions, retention,
+the clock, hanging transactions.
+"""
 
 from __future__ import annotations
 

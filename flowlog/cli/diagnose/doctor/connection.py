@@ -1,4 +1,6 @@
-"""Checks the way to the brokers: names, ports, TLS, the login, and the addresses that they advertise."""
+"""`flowlog doctor`. Checks the way to the brokers: names, ports, TLS, the login, and the addresses
+that they advertise.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Has each of an app's connectors check its connection, its rights and its columns."""
+"""`flowlog doctor`: has each of an app's connectors check its connection, its rights and its columns."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What one check has found."""
+"""The results (findings) of the checks of `flowlog doctor`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Checks this machine: Python, the compiled libraries, the transport, open files and disk space."""
+"""`flowlog doctor`. Checks this machine: Python, the compiled libraries, the transport, open files
+and disk space.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks for data that an app lacks, or will soon lack, although no worker has stopped."""
+"""`flowlog doctor`: checks for data that an app lacks, or will soon lack, although no worker has stopped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records in log files as rows: raw, or decoded for internal topics."""
+"""`flowlog log`. Records in log files as rows: raw, or decoded for internal topics."""
 
 from __future__ import annotations
 

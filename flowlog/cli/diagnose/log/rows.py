@@ -1,4 +1,4 @@
-"""What `flowlog log dump` shows of each kind of file, as rows with stable field names."""
+"""Turns each kind of file into rows with stable field names, for `flowlog log dump`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Opens logs without a broker to remove damaged batches."""
+"""`flowlog log`: opens logs without a broker to remove damaged batches."""
 
 from __future__ import annotations
 

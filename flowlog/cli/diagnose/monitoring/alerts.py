@@ -1,4 +1,7 @@
-"""The alert rules. They depend on no job name: a target is known by the metrics that it had."""
+"""`flowlog monitoring`: the alert rules.
+
+They depend on no job name: a target is known by the metrics that it had.
+"""
 
 from __future__ import annotations
 

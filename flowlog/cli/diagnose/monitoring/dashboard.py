@@ -1,4 +1,4 @@
-"""The Grafana dashboard: rows of panels, from the verdict down to the details."""
+"""`flowlog monitoring`. The Grafana dashboard: rows of panels, from the verdict down to the details."""
 
 from __future__ import annotations
 

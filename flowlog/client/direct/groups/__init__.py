@@ -1,1 +1,4 @@
-"""A member of a consumer group, in either protocol. `member` has what the two share."""
+"""Direct Kafka client: a member of a consumer group, in either protocol.
+
+`member` has what the two share.
+"""

@@ -1,4 +1,6 @@
-"""A member in the classic protocol, with the `range` assignor: each rebalance revokes everything."""
+"""Direct Kafka client. A member in the classic protocol, with the `range` assignor: each rebalance
+revokes everything.
+"""
 
 from __future__ import annotations
 

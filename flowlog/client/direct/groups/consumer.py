@@ -1,4 +1,6 @@
-"""A member in the consumer protocol (KIP-848), in which the coordinator assigns the partitions."""
+"""Direct Kafka client: a member in the consumer protocol (KIP-848), in which the coordinator
+assigns the partitions.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Blocking requests to a group's coordinator, in a thread that has its own `Brokers`."""
+"""Direct Kafka client: blocking requests to a group's coordinator, in a thread that has its own `Brokers`."""
 
 from __future__ import annotations
 

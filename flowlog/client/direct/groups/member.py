@@ -1,4 +1,4 @@
-"""`Member`: stays in a consumer group from a thread of its own, and hands each change to its owner.
+"""Direct Kafka client: stays in a consumer group from a thread of its own, and hands each change to its owner.
 
 The thread goes on to the next step of a rebalance only when the owner has applied the last change.
 So the owner can still commit what it is giving up, and work from before an eviction can never be
@@ -57,7 +57,7 @@ _FINAL: Final = (
 
 
 class Identity(NamedTuple):
-    """What a commit says about its member."""
+    """A group member's identity, as sent with a commit."""
 
     group: str
     member_id: str

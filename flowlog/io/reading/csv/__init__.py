@@ -1,1 +1,1 @@
-"""From a CSV file as people save it to typed rows."""
+"""Reads CSV files, as people save them, into typed rows."""

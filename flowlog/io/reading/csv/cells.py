@@ -1,4 +1,4 @@
-"""Splits lines into rows of cells, given the separator."""
+"""CSV reader: splits lines into rows of cells, given the separator."""
 
 from __future__ import annotations
 

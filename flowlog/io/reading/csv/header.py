@@ -1,4 +1,4 @@
-"""Whether a row of a CSV file names the columns, going by the rows below it."""
+"""Guesses whether a row of a CSV file names the columns, going by the rows below it."""
 
 from __future__ import annotations
 

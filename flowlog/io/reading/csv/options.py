@@ -1,4 +1,4 @@
-"""What the user says of a CSV file, and the error that asks for more."""
+"""The user's options for reading a CSV file, and the error that asks for more."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class CsvError(FlowlogError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CsvOptions(Conventions):
-    """What the user says of a file. None is found out from the file.
+    """The user's options for a CSV file. None is found out from the file.
 
     header: False if the file has none, or else the names of the columns of such a file. With None, a
         first row that looks like data is data; with True, it is an error.

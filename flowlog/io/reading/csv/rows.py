@@ -1,4 +1,4 @@
-"""From the cells of a CSV file to JSON objects, a column at a time.
+"""Converts the cells of a CSV file to JSON objects, a column at a time.
 
 Most cells are spelled as JSON spells them, and are copied. `TextReader` reads each different one of the rest.
 

@@ -1,4 +1,5 @@
-"""Reads times such as `3/25/2026 1:05 PM` in parts: a column has many times, but few days and hours.
+"""CSV reader. Reads times such as `3/25/2026 1:05 PM` in parts: a column has many times, but few
+days and hours.
 
 Both classes leave a cell as it is unless all its parts are valid, so the parser still judges the rest.
 """

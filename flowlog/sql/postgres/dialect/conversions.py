@@ -1,4 +1,4 @@
-"""The allowed casts, and the type in which PostgreSQL combines several values."""
+"""PostgreSQL dialect: the allowed casts, and the type in which PostgreSQL combines several values."""
 
 from __future__ import annotations
 

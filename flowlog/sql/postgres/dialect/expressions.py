@@ -1,4 +1,4 @@
-"""Translates an expression, and gives it PostgreSQL's type and column name."""
+"""PostgreSQL dialect: translates an expression, and gives it PostgreSQL's type and column name."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ _TRIMS: Final = {"LEADING": "ltrim", "TRAILING": "rtrim"}
 
 
 class Statement(Protocol):
-    """What an expression needs of the statement around it."""
+    """An expression's interface to the statement around it."""
 
     reads_outer_name: bool
 

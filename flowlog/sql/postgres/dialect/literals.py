@@ -1,4 +1,7 @@
-"""Reads a literal as a value of a type. Only the spellings that are certain are accepted."""
+"""PostgreSQL dialect: reads a literal as a value of a type.
+
+Only the spellings that are certain are accepted.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""PostgreSQL's arithmetic of numerics, on DuckDB's decimals of 38 digits.
+"""PostgreSQL dialect: PostgreSQL's arithmetic of numerics, on DuckDB's decimals of 38 digits.
 
 Each result is exact, or an overflow error. Only a quotient or a cast float is cut to `SCALE_MAX`
 decimals, where PostgreSQL may keep more. DuckDB would divide decimals as floats, so division works

@@ -1,4 +1,5 @@
-"""Refuses to compute with numbers or times that a few odd values, such as "n/a", have made text.
+"""PostgreSQL dialect: refuses to compute with numbers or times that a few odd values, such as
+"n/a", have made text.
 
 They would be compared as text, and most clients would not show the notice that says so.
 """

@@ -1,4 +1,4 @@
-"""Parses a query with SQLGlot, and refuses all syntax that is not listed here."""
+"""PostgreSQL dialect: parses a query with SQLGlot, and refuses all syntax that is not listed here."""
 
 from __future__ import annotations
 

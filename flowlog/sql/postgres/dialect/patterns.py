@@ -1,4 +1,6 @@
-"""Turns the patterns of LIKE, SIMILAR TO and PostgreSQL's regular expressions into DuckDB's."""
+"""PostgreSQL dialect: turns the patterns of LIKE, SIMILAR TO and PostgreSQL's regular expressions
+into DuckDB's.
+"""
 
 from __future__ import annotations
 

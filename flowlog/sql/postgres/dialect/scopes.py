@@ -1,4 +1,4 @@
-"""What the names in a query stand for."""
+"""PostgreSQL dialect: resolves the names in a query."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The allowed functions and operators, and PostgreSQL's choice among those of one name.
+"""PostgreSQL dialect: the allowed functions and operators, and PostgreSQL's choice among those of one name.
 
 Where PostgreSQL has a form that is missing here, a wider one must not take its place: that would
 change the result's type. Such forms are listed as refused.

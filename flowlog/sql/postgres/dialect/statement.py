@@ -1,4 +1,6 @@
-"""Runs the translation for a statement of a session, with the types that DuckDB has for its inputs."""
+"""PostgreSQL dialect: runs the translation for a statement of a session, with the types that DuckDB
+has for its inputs.
+"""
 
 from __future__ import annotations
 

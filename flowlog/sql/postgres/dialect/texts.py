@@ -1,4 +1,6 @@
-"""Translates PostgreSQL's `concat`, `format` and JSON builders for DuckDB, to give the same text."""
+"""PostgreSQL dialect: translates PostgreSQL's `concat`, `format` and JSON builders for DuckDB, to
+give the same text.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""PostgreSQL's functions of dates, times and intervals. The session has the client's time zone."""
+"""PostgreSQL dialect: PostgreSQL's functions of dates, times and intervals.
+
+The session has the client's time zone.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A translated expression with its type, and the pieces of SQL that all translations use."""
+"""PostgreSQL dialect: a translated expression with its type, and the pieces of SQL that all
+translations use.
+"""
 
 from __future__ import annotations
 
