@@ -100,7 +100,7 @@ class DataFolder:
 
     @property
     def option(self) -> str:
-        """For hints, as `ClientSettings.option`."""
+        """The option that names the folder in hints, as `ClientSettings.option`."""
         return f" --data {shlex.quote(self.given)}"
 
 
@@ -175,7 +175,7 @@ class FolderLock:
         return True
 
     def _holder(self) -> Holder | None:
-        """None while it is being written."""
+        """Read who holds the lock. None while it is being written."""
         try:
             return msgspec.json.decode(os.pread(self._descriptor, 1 << 16, 0), type=Holder)
         except msgspec.DecodeError:
@@ -250,7 +250,10 @@ def open_for_command(data_dir: str, note: Callable[[str], None]) -> Iterator[Ope
 
 
 def end_sessions_of_last_run(folder: DataFolder, bootstrap: str) -> None:
-    """Call it before a worker starts. That of a killed run would keep its tasks for a whole session."""
+    """Remove the worker of a killed run from its groups, before a new worker starts.
+
+    It would otherwise keep its tasks for a whole session timeout.
+    """
     if folder.unfinished_run.exists():
         _end_worker_sessions(bootstrap)
 
@@ -262,7 +265,7 @@ def _end_worker_sessions(bootstrap: str) -> None:
     from flowlog.streams.transports.shared.group_protocol import ASSIGNOR
 
     cluster = Cluster(ClientSettings(bootstrap=bootstrap))
-    for name in (one.group_id for one in list_groups(cluster) if one.state != "empty"):
+    for name in (listing.group_id for listing in list_groups(cluster) if listing.state != "empty"):
         group = describe_group(cluster, name)
         for member in group.members:
             if group.assignor == ASSIGNOR or worker_of(member.client_id):
@@ -291,7 +294,10 @@ def _refuse_several_brokers(folder: DataFolder) -> None:
 
 
 def _wait_for_empty_groups(settings: ClientSettings, note: Callable[[str], None]) -> None:
-    """Until then, a command would take a killed worker for a running one."""
+    """Wait until the groups have no members.
+
+    Until then, a command would take a killed worker for a running one.
+    """
     from flowlog.client.cluster import Cluster
     from flowlog.streams.transports.direct.transport import admin_of
 

@@ -60,10 +60,10 @@ def run_once(
     data_dir: str | None,
     consent: Consent,
 ) -> RunSummary:
-    """See `App.run_once`."""
+    """Resolve the settings, and run the app to the end of its input; see `App.run_once`."""
     file, cluster = load_config(profile=profile), None
     named = bootstrap or next(
-        (str(v) for k, v in (properties or {}).items() if k in BOOTSTRAP_NAMES), None
+        (str(value) for name, value in (properties or {}).items() if name in BOOTSTRAP_NAMES), None
     )
     if uses_cluster(named, data_dir, file):
         cluster = resolve_settings(bootstrap, properties, file=file)
@@ -73,7 +73,10 @@ def run_once(
 
 
 class Run:
-    """One run. Without `cluster` and `data_dir` it keeps nothing, and ends the input."""
+    """One run of an app to the end of its input.
+
+    Without `cluster` and `data_dir` it keeps nothing, and ends the input.
+    """
 
     def __init__(
         self,
@@ -90,7 +93,11 @@ class Run:
             raise ConfigError("a run either recomputes or keeps its state", hint="leave one out")
         self._is_whole = cluster is None and data_dir is None
         self._app, self._results = app, RunResults(app, is_whole=self._is_whole)
-        self._sinks = [one for one in app.topology().connectors if isinstance(one, DeclaredSink)]
+        self._sinks = [
+            connector
+            for connector in app.topology().connectors
+            if isinstance(connector, DeclaredSink)
+        ]
         self._cluster, self._own, self._data_dir = cluster, own, data_dir
         self._topology, self._consent, self._files = app.topology(), consent, files
         self._worker: Worker | None = None
@@ -100,7 +107,7 @@ class Run:
     def read_count(self) -> int:
         """How many records the sources have read so far. Any thread may ask."""
         statuses = self._worker.connectors.statuses() if self._worker else []
-        return sum(one.records for one in statuses if one.kind == "source")
+        return sum(status.records for status in statuses if status.kind == "source")
 
     def run(self, stop: threading.Event, *, owns_process: bool) -> RunSummary:
         """Return when the sinks have all results.
@@ -167,10 +174,10 @@ class Run:
             losses = noted_losses()
             try:
                 with closing(Drafts(admin, self._sinks, is_whole=self._is_whole)) as drafts:
-                    one = RunPass(
+                    run_pass = RunPass(
                         self._app, admin.settings, worker, following, is_whole=self._is_whole
                     )
-                    if is_done := one.run(drafts, replaced, stop, owns_process=owns_process):
+                    if is_done := run_pass.run(drafts, replaced, stop, owns_process=owns_process):
                         drafts.publish()
             except DraftLostError as error:
                 if not passes_left:
@@ -199,7 +206,7 @@ class Run:
         return worker
 
     def _summary(self, worker: Worker, replaced: Collection[str]) -> RunSummary:
-        targets = {one.info.description: None for one in self._sinks if one.name in replaced}
+        targets = {sink.info.description: None for sink in self._sinks if sink.name in replaced}
         return replace(
             self._counts.summary(
                 worker, lacks_late_rows=bool(self._data and self._data.lacks_late_rows)
@@ -220,11 +227,13 @@ def _warn_of_open_letters(admin: Admin, topology: Topology) -> None:
 
 
 def _refuse_endless(topology: Topology) -> None:
-    for one in topology.connectors:
-        if isinstance(one, DeclaredSource) and (
-            one.info.is_endless or one.info.on_every_worker or one.info.has_snapshot
+    for connector in topology.connectors:
+        if isinstance(connector, DeclaredSource) and (
+            connector.info.is_endless
+            or connector.info.on_every_worker
+            or connector.info.has_snapshot
         ):
             raise ConfigError(
-                f"source {one.name} ({one.info.description}) has no end, so the run would never finish",
+                f"source {connector.name} ({connector.info.description}) has no end, so the run would never finish",
                 hint="run the app with flowlog dev or flowlog worker, or read files with fl.io.files",
             )

@@ -82,7 +82,7 @@ class RunTable:
         return f"<results of {self.node.name}: see rows(), to_pandas() and to_polars()>"
 
     def rows(self) -> list[tuple[Any, Any]]:
-        """See `Stream.rows`."""
+        """The keys and values, as a list; see `Stream.rows`."""
         key_of, value_of = self.key_serde.decode, self.value_serde.decode
 
         def item(row: Row) -> tuple[Any, Any]:
@@ -95,7 +95,7 @@ class RunTable:
             return list(map(item, rows))
 
     def to_arrow(self) -> Any:
-        """See `Stream.to_arrow`."""
+        """The rows as an Arrow table; see `Stream.to_arrow`."""
         require("pyarrow", extra="parquet", needed_by="to_arrow")
         from flowlog.frames.declared import Converter, add_rows
 
@@ -105,23 +105,23 @@ class RunTable:
         return converter.finish(lambda: self.published)
 
     def to_pandas(self) -> Any:
-        """See `Stream.to_pandas`."""
+        """The rows as a pandas DataFrame; see `Stream.to_pandas`."""
         from .client import as_pandas
 
         return as_pandas(self.to_arrow)
 
     def to_polars(self) -> polars.DataFrame:
-        """See `Stream.to_polars`."""
+        """The rows as a Polars DataFrame; see `Stream.to_polars`."""
         from .client import as_polars
 
         return as_polars(self.to_arrow)
 
     @contextmanager
     def _warning_of_gap(self) -> Iterator[Iterator[Row]]:
-        with self.open() as found:
-            if found.gap:
-                log.warning("%s: %s", self.node.name, found.gap)
-            yield found.rows
+        with self.open() as opened:
+            if opened.gap:
+                log.warning("%s: %s", self.node.name, opened.gap)
+            yield opened.rows
 
 
 class RunTables(Mapping[str, RunTable]):
@@ -137,8 +137,8 @@ class RunTables(Mapping[str, RunTable]):
         final: Iterable[Node] = (),
         unkept: Iterable[Node] = (),
     ) -> None:
-        self._by_node = {one.node: one for one in tables}
-        self._by_name = {node.name: one for node, one in self._by_node.items()}
+        self._by_node = {table.node: table for table in tables}
+        self._by_name = {node.name: table for node, table in self._by_node.items()}
         self.final = [self._by_node[node] for node in final if node in self._by_node]
         self.unkept = [node.name for node in unkept]
 
@@ -159,11 +159,11 @@ class RunTables(Mapping[str, RunTable]):
         return f"<results of {', '.join(self) or 'no step'}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """`app.start` pickles the app, and its workers have no use for these."""
+        """Pickle as empty. `app.start` pickles the app, and its workers have no use for these."""
         return RunTables, ()
 
     def of(self, node: Node) -> RunTable:
-        """Raises ConfigError if the run has not kept the step's results."""
+        """The results of a step. Raises ConfigError if the run has not kept the step's results."""
         if node not in self._by_node:
             raise ConfigError(
                 f"the last run has not kept the results of {node.name}",
@@ -174,19 +174,22 @@ class RunTables(Mapping[str, RunTable]):
 
 
 class RunResults:
-    """For one run: compile and run the app within `collecting`, and call `follow` and `keep` there."""
+    """Collects the results of one run.
+
+    Compile and run the app within `collecting`, and call `follow` and `keep` there.
+    """
 
     def __init__(self, app: RunnableApp, *, is_whole: bool) -> None:
         self._app, self._is_whole = app, is_whole
         topology = app.topology()
         self._final = final_steps(topology)
-        self._has_sinks = any(one.kind == "sink" for one in topology.connectors)
+        self._has_sinks = any(connector.kind == "sink" for connector in topology.connectors)
         self._collectors: list[_Collector] = []
         self._stores: dict[str, dict[int, Store]] = {}
 
     @contextmanager
     def collecting(self) -> Iterator[None]:
-        """Meanwhile, the app's topology has the steps that collect results."""
+        """A block in which the app's topology has the steps that collect results."""
         app = self._app
         with ExitStack() as stack:
             if isinstance(app, AppCore):
@@ -200,7 +203,7 @@ class RunResults:
             yield
 
     def follow(self, worker: Worker) -> None:
-        """Call it before the worker runs."""
+        """Note the stores that the worker opens. Call it before the worker runs."""
 
         def note(name: str, partition: int, store: Store) -> None:
             self._stores.setdefault(name, {})[partition] = store
@@ -226,23 +229,26 @@ class RunResults:
             )
             for node in nodes
         ]
-        tables += [one.keep(admin_of(cluster)) for one in self._collectors]
-        kept = {one.node for one in tables}
-        unkept = (one for one in self._final if one not in kept and not one.sink_topics)
-        found = RunTables(tables, *(() if self._has_sinks else (self._final, unkept)))
+        tables += [collector.keep(admin_of(cluster)) for collector in self._collectors]
+        kept = {table.node for table in tables}
+        unkept = (node for node in self._final if node not in kept and not node.sink_topics)
+        run_tables = RunTables(tables, *(() if self._has_sinks else (self._final, unkept)))
         if isinstance(self._app, AppCore):
-            self._app._run_tables = found
-        return found
+            self._app._run_tables = run_tables
+        return run_tables
 
 
 def final_steps(topology: Topology) -> list[Node]:
     """The tables from which no other table or view is computed, and the streams that no step follows."""
     steps = all_steps(topology)
-    looked_up = {table for one in steps for table in one.tables_read}
+    looked_up = {table for step in steps for table in step.tables_read}
 
     @cache
     def feeds_table(node: Node) -> bool:
-        return any(_is_table(x) or x.in_view or feeds_table(x) for x in _followers(node))
+        return any(
+            _is_table(follower) or follower.in_view or feeds_table(follower)
+            for follower in _followers(node)
+        )
 
     def is_final(node: Node) -> bool:
         if node.name != node.public_name or node in looked_up:
@@ -255,7 +261,7 @@ def final_steps(topology: Topology) -> list[Node]:
 
 
 def _followers(node: Node) -> list[Node]:
-    return [one for one in node.children if not isinstance(one, SinkNode)]
+    return [child for child in node.children if not isinstance(child, SinkNode)]
 
 
 def _is_table(node: Node) -> bool:
@@ -277,7 +283,10 @@ def _needs_collector(node: Node) -> bool:
 
 
 def _published_type(cluster: Cluster, node: StoreNode) -> DataType:
-    """A table of plain dicts has the types of its file."""
+    """The type that a table's source has published.
+
+    A table of plain dicts has the types of its file.
+    """
     if not isinstance(node, TableSourceNode) or node.result_serde.data_type().kind != "map":
         return NULL
     from flowlog.frames.published import PublishedTypes
@@ -292,21 +301,29 @@ class _ClosedStores:
         self, state_dir: Path, topology: Topology, stores: Mapping[str, Mapping[int, Store]]
     ) -> None:
         self._folder = state_dir.absolute() / topology.app
-        self._neighbors = [[one.name for one in part.stores] for part in topology.sub_topologies]
+        self._neighbors = [
+            [store.name for store in part.stores] for part in topology.sub_topologies
+        ]
         self._positions = {
             name: {partition: store.position() for partition, store in parts.items()}
             for name, parts in stores.items()
         }
 
     def move_to_own_folder(self) -> None:
-        """It is deleted when no result needs it any more, or at exit."""
+        """Move the stores to a temporary folder.
+
+        It is deleted when no result needs it any more, or at exit.
+        """
         own = Path(tempfile.mkdtemp(prefix="flowlog-results-"))
         weakref.finalize(self, _delete_folder, own, os.getpid())
         self._folder = self._folder.rename(own / self._folder.name)
 
     @contextmanager
     def open_rows(self, node: StoreNode) -> Iterator[OpenRows]:
-        """Raises StateError if the table has changed since the run, or a worker has it open."""
+        """Open a table's rows.
+
+        Raises StateError if the table has changed since the run, or a worker has it open.
+        """
         folders = StoreFolders(self._folder, _reading_memory(), self._neighbors)
         positions, stores = self._positions.get(node.name, {}), {}
         with ExitStack() as stack:
@@ -318,10 +335,16 @@ class _ClosedStores:
                 if (now.changelog_id, now.inputs) != (was.changelog_id, was.inputs):
                     raise _changed(node)
             rows = Rows(
-                lambda query, at: read_page(stores[at], node, query), Query(node.name), stores
+                lambda query, partition: read_page(stores[partition], node, query),
+                Query(node.name),
+                stores,
             )
             yield OpenRows(
-                rows, _gap(node, max((x.stream_time_ms for x in positions.values()), default=-1))
+                rows,
+                _gap(
+                    node,
+                    max((position.stream_time_ms for position in positions.values()), default=-1),
+                ),
             )
 
 
@@ -365,7 +388,11 @@ class _Collector:
         )
 
     def _encode(self, value: Any) -> bytes:
-        """Nobody has asked for this topic, so a result that does not fit its type must not stop the run."""
+        """Encode a result, or note why that fails.
+
+        Nobody has asked for this topic, so a result that does not fit its type must not stop the
+        run.
+        """
         try:
             return self._values.encode(value)
         except Exception as error:  # A serde may raise anything.
@@ -376,7 +403,9 @@ class _Collector:
         spool, node = _Spool(), self._node
         ranges = stable_ranges(admin, admin.partitions([self.sink.topic.name]))
         for messages in read_by_time(admin, ranges):
-            spool.add([(one.key(), one.value(), one.timestamp()[1]) for one in messages])
+            spool.add(
+                [(message.key(), message.value(), message.timestamp()[1]) for message in messages]
+            )
         keys = (
             node.state_key_serde if node.window and isinstance(node, StoreNode) else node.key_serde
         )
@@ -398,16 +427,18 @@ class _Collector:
         yield OpenRows(iter(sorted(rows, key=attrgetter("at"))))
 
     def _window_row(self, key: bytes, value: bytes, timestamp_ms: int) -> Row:
-        """They are ordered by their start, and then by key."""
-        node, at = self._node, key[-START_BYTES:] + key
+        """The row of a window. Such rows are ordered by their start, and then by key."""
+        node, sort_key = self._node, key[-START_BYTES:] + key
         if node.window is None:
-            return Row(at, key, value, timestamp_ms)
+            return Row(sort_key, key, value, timestamp_ms)
         assert node.key_serde is not None, node.name
         window = node.key_serde.decode(key)
         if isinstance(node.window, SessionWindow):
-            return Row(at, key[:-SPAN_BYTES], value, timestamp_ms, window.start, window.end, True)
+            return Row(
+                sort_key, key[:-SPAN_BYTES], value, timestamp_ms, window.start, window.end, True
+            )
         end_ms = node.window.end_of(window.start)
-        return Row(at, key[:-START_BYTES], value, timestamp_ms, window.start, end_ms, True)
+        return Row(sort_key, key[:-START_BYTES], value, timestamp_ms, window.start, end_ms, True)
 
 
 @dataclass(eq=False)

@@ -45,52 +45,60 @@ class RunWatch:
 
     @property
     def is_stopped(self) -> bool:
-        return any(one.is_set() for one in self._stops)
+        return any(stop.is_set() for stop in self._stops)
 
     def until(self, missing: Callable[[], str]) -> None:
         """Wait until the function names nothing to wait for, or the worker stops."""
         report_s, count = time.monotonic() + REPORT_S, self._record_count()
         pause_s = FIRST_PAUSE_S
-        while (found := missing()) and not self.is_stopped:
+        while (awaited := missing()) and not self.is_stopped:
             time.sleep(pause_s)
             pause_s = min(pause_s * 1.2, PAUSE_S)
-            for one in self._connectors.statuses():
-                if one.failing_s > FAILING_S:
-                    raise ConnectorError(f"{one.kind} {one.name} keeps failing: {one.error}")
+            for status in self._connectors.statuses():
+                if status.failing_s > FAILING_S:
+                    raise ConnectorError(f"{status.kind} {status.name} keeps failing: {status.error}")
             if time.monotonic() > report_s:
                 report_s, before, count = report_s + REPORT_S, count, self._record_count()
                 level = logging.WARNING if count == before else logging.INFO
-                log.log(level, "still waiting for %s", found)
+                log.log(level, "still waiting for %s", awaited)
 
     def _record_count(self) -> int:
-        """It grows while anything moves."""
-        count = sum(one.total("records") for one in self._counters.snapshot().values())
-        return count + sum(one.records for one in self._connectors.statuses())
+        """A count that grows while anything moves."""
+        count = sum(task.total("records") for task in self._counters.snapshot().values())
+        return count + sum(status.records for status in self._connectors.statuses())
 
     def unfinished_source(self) -> str:
-        """Raises FlowlogError if another worker keeps one."""
-        for one in self._connectors.statuses():
-            if one.kind != "source" or one.state == "finished":
+        """Name a source to wait for, or "". Raises ConnectorError if another worker keeps one."""
+        for status in self._connectors.statuses():
+            if status.kind != "source" or status.state == "finished":
                 continue
-            if one.state != "standby":
-                self._standby_s.pop(one.name, None)
-                return f"source {one.name} to end; it has read {one.records:,} records"
+            if status.state != "standby":
+                self._standby_s.pop(status.name, None)
+                return f"source {status.name} to end; it has read {status.records:,} records"
             if (
-                time.monotonic() - self._standby_s.setdefault(one.name, time.monotonic())
+                time.monotonic() - self._standby_s.setdefault(status.name, time.monotonic())
                 > STANDBY_S
             ):
                 raise ConnectorError(
-                    f"another worker reads source {one.name}",
+                    f"another worker reads source {status.name}",
                     hint="stop the app's workers, or wait for the earlier run to end",
                 )
-            return f"source {one.name} to start; another worker may have it"
+            return f"source {status.name} to start; another worker may have it"
         return ""
 
     def unfinished_sink(self) -> str:
-        """Until then, its group's offsets may be those of a draft that was discarded."""
-        sinks = (one.name for one in self._connectors.statuses() if one.kind == "sink")
+        """Name a sink that has not written all rows, or "".
+
+        Until it has, its group's offsets may be those of a draft that was discarded.
+        """
+        sinks = (status.name for status in self._connectors.statuses() if status.kind == "sink")
         return next(
-            (f"sink {x} to write" for x in sinks if not self._connectors.orders[x].is_done), ""
+            (
+                f"sink {name} to write"
+                for name in sinks
+                if not self._connectors.orders[name].is_done
+            ),
+            "",
         )
 
     def erasures(self, connection: KafkaConnection) -> None:
@@ -115,7 +123,7 @@ class RunWatch:
         self.until(missing)
 
     def catch_up(self, connection: KafkaConnection, *, sinks: bool) -> None:
-        """Until the steps have committed all results; with `sinks`, until these have taken them."""
+        """Wait until the steps have committed all results; with `sinks`, until these have taken them."""
         queries = self._worker.queries or connection.queries
         wait = CatchUp(connection, queries, inf, sinks=sinks, sources=False)
         done = in_background(wait.run, "flowlog-catch-up")

@@ -46,7 +46,10 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
 
 
 def member_client_id(app: str, address: str) -> str:
-    """For a connector's group. Tools find a worker by it that has no tasks, and so no commits."""
+    """The client id of a worker in a connector's group.
+
+    By it, tools find a worker that has no tasks, and so no commits.
+    """
     return f"flowlog@{app}@{address}"
 
 

@@ -44,7 +44,10 @@ def read_apps(admin: Admin) -> list[AppActivity]:
 
 
 def find_apps(admin: Admin) -> list[str]:
-    """The groups in which a worker has committed, and the apps whose connectors run. It takes one request for each group."""
+    """The groups in which a worker has committed, and the apps whose connectors run.
+
+    This takes one request for each group.
+    """
 
     def is_app(group: str) -> bool:
         entries = admin.commits(group)
@@ -56,13 +59,13 @@ def find_apps(admin: Admin) -> list[str]:
 
 def connector_workers(admin: Admin, groups: Iterable[str], app: str = "") -> dict[str, set[str]]:
     """By app, the addresses of the workers that have connectors. With `app`, it asks only its groups."""
-    found: dict[str, set[str]] = {}
+    addresses: dict[str, set[str]] = {}
     for group in groups:
         if is_connector_group(group) and group.startswith(name_and_version(app)[0]):
             for member in admin.members(group):
                 if worker := worker_of(member.client_id):
-                    found.setdefault(worker[0], set()).add(worker[1])
-    return found
+                    addresses.setdefault(worker[0], set()).add(worker[1])
+    return addresses
 
 
 def waiting_count(positions: Mapping[TopicPart, TaskPosition]) -> int:
@@ -78,8 +81,10 @@ def waiting_count(positions: Mapping[TopicPart, TaskPosition]) -> int:
 def other_addresses(
     admin: Admin, app: str, members: Collection[GroupMember], positions: Iterable[TaskPosition]
 ) -> Collection[str]:
-    """Those of the app's connectors, if its commits do not name every worker."""
-    if members and {one.member_id for one in members} <= {one.member for one in positions}:
+    """The addresses of the app's connectors, if its commits do not name every worker."""
+    if members and {member.member_id for member in members} <= {
+        position.member for position in positions
+    }:
         return ()
     try:
         groups = admin.group_names()
@@ -118,7 +123,7 @@ def activity_of(
         candidates: more addresses to ask, which may be those of other apps.
         actor: whom it is for; see `report_for`.
     """
-    addresses = sorted({*others, *candidates, *(one.owner for one in positions)} - {""})
+    addresses = sorted({*others, *candidates, *(position.owner for position in positions)} - {""})
     with ThreadPoolExecutor(THREADS, "flowlog-activity") as pool:
         answers = dict(
             zip(addresses, pool.map(partial(read_worker, access, app), addresses), strict=True)
@@ -167,17 +172,22 @@ def _worker(
     positions: Collection[TaskPosition],
     answers: Mapping[str, WorkerReport | str],
 ) -> WorkerActivity:
-    """A worker that has not committed yet is found if it has the address of an earlier one."""
-    found = partial(WorkerActivity, member.member_id, member.host)
+    """Match a member of the group with its report.
+
+    A worker that has not committed yet is found if it has the address of an earlier one.
+    """
+    activity_at = partial(WorkerActivity, member.member_id, member.host)
     for address, answer in answers.items():
         if isinstance(answer, WorkerReport) and answer.member_id == member.member_id:
-            return found(address, "ok", report=answer)
-    address_of_commits = next((p.owner for p in positions if p.member == member.member_id), None)
+            return activity_at(address, "ok", report=answer)
+    address_of_commits = next(
+        (position.owner for position in positions if position.member == member.member_id), None
+    )
     if address_of_commits is None:
         why = "has committed nothing yet" if member.partitions else "has no tasks"
-        return found("", "unknown", f"it {why}, so its address is not known")
+        return activity_at("", "unknown", f"it {why}, so its address is not known")
     if not address_of_commits:
-        return found("", "no_http", _NO_HTTP)
+        return activity_at("", "no_http", _NO_HTTP)
     answer = answers[address_of_commits]
     problem = answer if isinstance(answer, str) else f"another worker has {address_of_commits}"
-    return found(address_of_commits, "unreachable", problem)
+    return activity_at(address_of_commits, "unreachable", problem)

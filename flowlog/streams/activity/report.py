@@ -96,7 +96,7 @@ class Graph(Struct, frozen=True):
     def listed_tables(self) -> list[GraphTable]:
         """Its tables, without those that are only parts of views."""
         parts = {name for view in self.views for name in view.bounds if name != view.name}
-        return [one for one in self.tables if one.name not in parts]
+        return [table for table in self.tables if table.name not in parts]
 
 
 class StepReport(Struct, frozen=True):

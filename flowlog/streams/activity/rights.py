@@ -17,12 +17,12 @@ from .report import CallsReport, ErrorReport, WorkerReport
 
 
 def app_right(app: str) -> NeededRight:
-    """For the topology, tasks and counts of the version with this application id."""
+    """The right to see the topology, tasks and counts of the version with this application id."""
     return NeededRight(Operation.DESCRIBE, Resource.GROUP, app)
 
 
 def table_right(app: str, table: str) -> NeededRight:
-    """Read on the table's changelog.
+    """The right to see a table: Read on the table's changelog.
 
     Each rebuild gives that topic a new name. Its name in version 1 stands for all versions, even
     if no such topic exists.
@@ -38,13 +38,13 @@ def table_right(app: str, table: str) -> NeededRight:
 
 
 def events_right(app: str, aggregate: str) -> NeededRight:
-    """For a key's history: Read on the events, which belong to all versions of the app."""
+    """The right to see a key's history: Read on the events, which belong to all versions of the app."""
     topic = f"{name_and_version(app)[0]}-{aggregate}-events"
     return NeededRight(Operation.READ, Resource.TOPIC, topic)
 
 
 def secrets_right(secrets_topic: str) -> NeededRight:
-    """The history of an erasable aggregate needs this too."""
+    """The further right that the history of an erasable aggregate needs."""
     return NeededRight(Operation.READ, Resource.TOPIC, secrets_topic)
 
 
@@ -67,13 +67,13 @@ def report_for(actor: Actor, report: WorkerReport) -> WorkerReport:
         is_allowed = actor.may(Operation.READ, Resource.TOPIC, topic)
         return "" if is_allowed else f"hidden: you need Read on the topic {topic}"
 
-    def shown_error(one: ErrorReport) -> ErrorReport:
-        reason = why_hidden(one.topic or dlq_topic(report.app))
-        return structs.replace(one, error=reason, key=None, value=None) if reason else one
+    def shown_error(error: ErrorReport) -> ErrorReport:
+        reason = why_hidden(error.topic or dlq_topic(report.app))
+        return structs.replace(error, error=reason, key=None, value=None) if reason else error
 
-    def shown_connector(one: ConnectorStatus) -> ConnectorStatus:
-        reason = one.error and why_hidden(one.topic)
-        return structs.replace(one, error=reason) if reason else one
+    def shown_connector(connector: ConnectorStatus) -> ConnectorStatus:
+        reason = connector.error and why_hidden(connector.topic)
+        return structs.replace(connector, error=reason) if reason else connector
 
     def shown_calls(calls: CallsReport) -> CallsReport:
         inputs = (topic.name for topic in report.graph.topics if topic.role in ("input", "through"))

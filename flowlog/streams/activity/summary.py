@@ -91,13 +91,13 @@ def summarize(
 ) -> AppActivity:
     """Add up the workers. Rates cover the time since `before`, for the workers that are in both."""
     reports = _reports(workers)
-    earlier = {one.run_id: one for one in _reports(before.workers if before else ())}
+    earlier = {report.run_id: report for report in _reports(before.workers if before else ())}
     spans = {
-        one.run_id: (earlier[one.run_id], one)
-        for one in reports
-        if one.run_id in earlier and one.uptime_s > earlier[one.run_id].uptime_s
+        report.run_id: (earlier[report.run_id], report)
+        for report in reports
+        if report.run_id in earlier and report.uptime_s > earlier[report.run_id].uptime_s
     }
-    names = dict.fromkeys(step.name for one in reports for step in one.steps)
+    names = dict.fromkeys(step.name for report in reports for step in report.steps)
     steps = tuple(_step(name, reports, list(spans.values())) for name in names)
     topic_rates: dict[str, float] = {}
     for span in spans.values():
@@ -105,15 +105,17 @@ def summarize(
     busiest = max(steps, key=_load, default=None)
     return AppActivity(
         app,
-        tuple(_with_share(one, spans) for one in workers),
-        min(reports, key=lambda one: one.uptime_s).graph if reports else Graph(),
+        tuple(_with_share(worker, spans) for worker in workers),
+        min(reports, key=lambda report: report.uptime_s).graph if reports else Graph(),
         steps,
         topic_rates,
         busiest.name if busiest and (busiest.busy_share or 0.0) >= NOTABLE_SHARE else None,
         _last_errors(reports),
         tuple(
             _connector(name, reports, list(spans.values()))
-            for name in dict.fromkeys(one.name for report in reports for one in report.connectors)
+            for name in dict.fromkeys(
+                status.name for report in reports for status in report.connectors
+            )
         ),
         calls_by_step(calls for report in reports for calls in report.calls),
     )
@@ -135,10 +137,12 @@ def calls_by_step(parts: Iterable[CallsReport]) -> tuple[CallsReport, ...]:
 
 
 def _last_errors(reports: Sequence[WorkerReport]) -> tuple[ErrorReport, ...]:
-    errors = sorted((e for one in reports for e in one.errors), key=lambda e: -e.at_ms)
+    errors = sorted(
+        (error for report in reports for error in report.errors), key=lambda error: -error.at_ms
+    )
     shown = errors[:ERRORS_SHOWN]
     for error in errors[ERRORS_SHOWN:]:
-        if all(one.step != error.step for one in shown):
+        if all(other.step != error.step for other in shown):
             shown.append(error)
     return tuple(shown)
 
@@ -146,11 +150,11 @@ def _last_errors(reports: Sequence[WorkerReport]) -> tuple[ErrorReport, ...]:
 def _connector(
     name: str, reports: Sequence[WorkerReport], spans: Sequence[Span]
 ) -> ConnectorActivity:
-    found = [one for report in reports for one in report.connectors if one.name == name]
-    fields = structs.asdict(max(found, key=lambda one: _STATES.index(one.state)))
+    statuses = [status for report in reports for status in report.connectors if status.name == name]
+    fields = structs.asdict(max(statuses, key=lambda status: _STATES.index(status.state)))
     for count in "records", "skipped", "dead_letters", "retries":
-        fields[count] = sum(getattr(one, count) for one in found)
-    fields["failing_s"] = max(one.failing_s for one in found)
+        fields[count] = sum(getattr(status, count) for status in statuses)
+    fields["failing_s"] = max(status.failing_s for status in statuses)
     rates = [
         (new.records - old.records) / _length_s(span)
         for span in spans
@@ -161,7 +165,10 @@ def _connector(
 
 
 def _load(step: StepActivity) -> tuple[float, float, float]:
-    """Several async steps may be busy nearly all the time. Then the most calls decide."""
+    """The key by which the busiest step is chosen.
+
+    Several async steps may be busy nearly all the time. Then the most calls decide.
+    """
     share = step.busy_share or 0.0
     return min(share, ALWAYS_BUSY), step.running_calls, share
 
@@ -213,5 +220,7 @@ def _add_rates(
 def _with_share(worker: WorkerActivity, spans: dict[str, Span]) -> WorkerActivity:
     if worker.report is None or (span := spans.get(worker.report.run_id)) is None:
         return worker
-    old_s, new_s = (sum(one.thread_s.values()) - one.thread_s.get("polling", 0.0) for one in span)
+    old_s, new_s = (
+        sum(report.thread_s.values()) - report.thread_s.get("polling", 0.0) for report in span
+    )
     return structs.replace(worker, busy_share=min(1.0, max(0.0, new_s - old_s) / _length_s(span)))

@@ -388,7 +388,7 @@ class AppCore:
         """A new topology of the steps that `topology` has completed; see `Compilation`."""
         compiled = compile_topology(
             application_id(self.name, self.version),
-            [*self._roots.values(), *(one for one in self._patterns.values() if one.children)],
+            [*self._roots.values(), *(node for node in self._patterns.values() if node.children)],
             on_error=self.on_error,
             declared=list(self._topics.values()),
             global_tables=list(self._global_tables.values()),

@@ -139,7 +139,7 @@ class Worker(ServedWorker):
         )
         state_dir = data_path(state_dir or DEFAULT_STATE_DIR)
         self._trail_file = state_dir / f".{self._name}.running-batch"
-        tasks = [[node.name for node in one.stores] for one in app.topology().sub_topologies]
+        tasks = [[node.name for node in sub_topology.stores] for sub_topology in app.topology().sub_topologies]
         open_store = open_store or StoreFolders(state_dir / self._name, memory, tasks).open_store
         self.connectors = Connectors(app.topology().connectors, FileInputs(app.topology()).tables)
         for name, sources in sources_of_sinks(app.topology()).items():
@@ -335,7 +335,10 @@ class Worker(ServedWorker):
             self._server = None
 
     def _release_port(self) -> None:
-        """A child that outlives the worker must not keep the port from the next one."""
+        """Close the HTTP socket in a child process.
+
+        A child that outlives the worker must not keep the port from the next one.
+        """
         if self._server is not None:
             self._server.close_socket()
 
@@ -350,5 +353,5 @@ class Worker(ServedWorker):
 
 
 def open_transport(settings: ClientSettings, choice: Choice) -> DirectTransport | KafkaTransport:
-    """Nothing connects yet."""
+    """Make the chosen transport. Nothing connects yet."""
     return DirectTransport(settings) if choice.is_direct else KafkaTransport(settings)

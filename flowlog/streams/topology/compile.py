@@ -82,7 +82,7 @@ def compile_topology(
     connectors: Sequence[DeclaredConnector] = (),
     needless_repartitions: frozenset[Node] = frozenset(),
 ) -> Topology:
-    """Raises TopologyError if a pass refuses the app."""
+    """Run all passes over an app's steps. Raises TopologyError if a pass refuses the app."""
     empty = Topology(
         app,
         on_error,

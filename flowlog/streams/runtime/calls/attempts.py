@@ -161,7 +161,9 @@ class Attempts:
         has_contexts = is_batch or function.takes_context
         contexts = list(map(self._new_context, items)) if has_contexts else []
         arguments = (
-            (Batch([v[0] for v in values], contexts),) if is_batch else (*values[0], *contexts)
+            (Batch([item_values[0] for item_values in values], contexts),)
+            if is_batch
+            else (*values[0], *contexts)
         )
         try:
             return await self._call(self._function, function.form, arguments, items[0])
@@ -221,7 +223,10 @@ class Attempts:
         return CallTimeoutError(f"no result within {to_text(self._options.timeout_ms or 0)}")
 
     def _checked(self, result: Any, items: Sequence[Item]) -> Any:
-        """A batch's results get the keys and times of its records, so they must match one to one."""
+        """Return the result, as a list for a batch.
+
+        A batch's results get the keys and times of its records, so they must match one to one.
+        """
         if self._options.batch is None:
             return result
         if result is None or not self._node.children:

@@ -92,8 +92,8 @@ class Call:
         """Let the task thread see the result."""
         members, self.members = self.members, ()
         is_shared = self.result is None or isinstance(self.result, BaseException)
-        for at, member in enumerate(members):
-            member.result = self.result if is_shared else self.result[at]
+        for index, member in enumerate(members):
+            member.result = self.result if is_shared else self.result[index]
             member.duration_s = self.duration_s
             member.end()
         self.is_done = True
@@ -223,7 +223,9 @@ class CallPool:
         for call in calls:
             call.is_cancelled = True
         batches = {call.batch for call in calls if call.batch is not None}
-        if unwanted := [one for one in batches if all(m.is_cancelled for m in one.members)]:
+        if unwanted := [
+            batch for batch in batches if all(member.is_cancelled for member in batch.members)
+        ]:
             self.cancel(unwanted)
         if calls and self._loop is not None:
             self._loop.call_soon_threadsafe(self._cancel_running, calls)
@@ -270,7 +272,8 @@ class CallPool:
     def places_in_use(self) -> list[tuple[CallingNode, int]]:
         """How many calls of each step run, or wait for its `rate=`. Any thread may ask."""
         return [
-            (step, step.concurrency - one.free_count) for step, one in self._places.copy().items()
+            (step, step.concurrency - places.free_count)
+            for step, places in self._places.copy().items()
         ]
 
     def close(self) -> None:
@@ -417,7 +420,7 @@ class CallPool:
                 self._running[call].cancel()
 
     async def _stop(self) -> None:
-        """Also ends the asyncio tasks that steps have started."""
+        """Cancel all calls and the asyncio tasks that steps have started, then stop the loop."""
         for places in self._places.values():
             places.ready.clear()
             for behind in places.lanes.values():

@@ -61,14 +61,16 @@ class OpenResources:
     def bind(self, function: Function) -> Callable[..., Any]:
         """The function with its resources filled in; it takes its other arguments by position."""
         parameters = enumerate(function.parameters or ())
-        places = [(at, self.get(one)) for at, one in parameters if one.is_resource]
+        places = [
+            (index, self.get(parameter)) for index, parameter in parameters if parameter.is_resource
+        ]
         if not places:
             return function.call
 
         def call(*given: Any) -> Any:
             arguments = list(given)
-            for at, resource in places:
-                arguments.insert(at, resource)
+            for index, resource in places:
+                arguments.insert(index, resource)
             return function.call(*arguments)
 
         return call

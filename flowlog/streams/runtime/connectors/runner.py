@@ -65,19 +65,22 @@ class Connectors:
         self, declared: Sequence[DeclaredConnector] = (), tables: Collection[str] = ()
     ) -> None:
         """Nothing connects yet. `tables`: see `FileInputs`."""
-        self._loops = [_ConnectorLoop(one, fills_table=one.name in tables) for one in declared]
-        self.orders = {one.status.name: one.orders for one in self._loops}
+        self._loops = [
+            _ConnectorLoop(connector, fills_table=connector.name in tables)
+            for connector in declared
+        ]
+        self.orders = {loop.status.name: loop.orders for loop in self._loops}
         """By connector. Change them before the connectors start."""
         self._stop = threading.Event()
         self._transport: Transport | None = None
         self._is_flushing = False
         self._failure: ConnectorError | None = None
         self._running: dict[str, Background] = {}
-        self.endpoints = [one.endpoint for one in self._loops if one.endpoint.path]
+        self.endpoints = [loop.endpoint for loop in self._loops if loop.endpoint.path]
         """What the worker's HTTP port has to serve."""
 
     def follow(self, transport: Transport, app: str, address: str) -> None:
-        """Have them run on this transport. Raises the error of one that has failed.
+        """Run the connectors on this transport. Raises the error of one that has failed.
 
         `address`: of the worker's HTTP port, or "".
         """
@@ -111,16 +114,16 @@ class Connectors:
     def awaited_tables(self) -> list[str]:
         """The sources of tables for which the steps wait, because of their `Orders`."""
         return [
-            one.status.name for one in self._loops if one.fills_table and one.orders.are_awaited
+            loop.status.name for loop in self._loops if loop.fills_table and loop.orders.are_awaited
         ]
 
     @property
     def are_reading_to_end(self) -> bool:
         """Whether the steps have to wait for a source, because of its `Orders`."""
         return any(
-            one.status.state != "finished" if one.orders.is_once else not one.orders.is_done
-            for one in self._loops
-            if one.status.kind == "source" and one.orders.are_awaited
+            loop.status.state != "finished" if loop.orders.is_once else not loop.orders.is_done
+            for loop in self._loops
+            if loop.status.kind == "source" and loop.orders.are_awaited
         )
 
     def hold_sinks(self, names: Collection[str] | None = None) -> None:
@@ -131,8 +134,8 @@ class Connectors:
 
     @property
     def open_sinks(self) -> set[str]:
-        """Those that have their targets or their drafts open. For any thread."""
-        return {one.status.name for one in self._loops if one.is_open}
+        """The sinks that have their targets or their drafts open. For any thread."""
+        return {loop.status.name for loop in self._loops if loop.is_open}
 
     def fail(self, error: ConnectorError) -> None:
         """Stop the worker, as a connector's own error does. Any thread may call it."""
@@ -141,7 +144,10 @@ class Connectors:
     def release_sinks(
         self, drafts: Mapping[str, Sink] | None = None, names: Collection[str] | None = None
     ) -> None:
-        """Any thread may call it. `drafts`: by name, what sinks write to in place of their targets."""
+        """Let these sinks, or all, open their targets again.
+
+        Any thread may call it. `drafts`: by name, what sinks write to in place of their targets.
+        """
         for loop in self._loops:
             if names is None or loop.status.name in names:
                 loop.draft = (drafts or {}).get(loop.status.name)
@@ -152,17 +158,20 @@ class Connectors:
         self._is_flushing = True
 
     def statuses(self) -> list[ConnectorStatus]:
-        """Copies; for any thread."""
+        """A copy of each connector's status. For any thread."""
         now_s = transport.clock.monotonic_s() if (transport := self._transport) else None
         return [
             msgspec.structs.replace(
-                one.status, failing_s=0.0 if now_s is None else one.failing_s(now_s)
+                loop.status, failing_s=0.0 if now_s is None else loop.failing_s(now_s)
             )
-            for one in self._loops
+            for loop in self._loops
         ]
 
     def close(self) -> None:
-        """Let them write what they have. One that hangs is left behind; its successor fences it."""
+        """Stop the connectors, after they have written what they have.
+
+        One that hangs is left behind, and its successor fences it.
+        """
         self._stop.set()
         if self._transport is not None:
             now_s, self._transport = self._transport.clock.monotonic_s, None
@@ -191,7 +200,10 @@ class _ConnectorLoop:
         """The time of the first of a series of failures, and `_moved_count` at that time."""
 
     def failing_s(self, now_s: float) -> float:
-        """The state alone would miss a connector that opens well each time, and then fails."""
+        """How long the connector has been failing without moving a record.
+
+        The state alone would miss a connector that opens well each time, and then fails.
+        """
         if not self._is_failing(now_s):
             return 0.0
         last_s = now_s if self.status.state == "retrying" else self._failed_s
@@ -272,7 +284,7 @@ class _ConnectorLoop:
         return GroupTerms(connector.group, topics, from_start=topics, connector_id=client_id)
 
     def _note_error(self, error: Exception, now_s: float) -> None:
-        """Raises FlowlogError if no retry would help."""
+        """Prepare the next attempt. Raises FlowlogError if no retry would help."""
         status, connector = self.status, self._connector
         what = f"{status.kind} {connector.app}/{status.name}"
         if _is_bug(error):

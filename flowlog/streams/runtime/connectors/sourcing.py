@@ -66,7 +66,9 @@ def run_source(
 
 
 def _open_output(source: DeclaredSource, turn: Turn) -> Output:
-    """One transactional id for all workers: a new reader fences the last, whatever the group thinks.
+    """Open a source's output.
+
+    One transactional id for all workers: a new reader fences the last, whatever the group thinks.
 
     A source on every worker has none. Nobody would end a dead worker's open transaction.
     """
@@ -131,7 +133,10 @@ class _SourceWriter:
             raise
 
     def _refuse_erased_records(self) -> None:
-        """Records that it reads again would get new offsets, and count as new."""
+        """Raise if the positions were deleted after an erasure.
+
+        Records that it reads again would get new offsets, and count as new.
+        """
         admin, topic = self._turn.admin, self._source.positions_topic
         for last in ErasureLog(admin, self._source.app).read().requests[-1:]:
             if topic in last.ends and ids_differ(

@@ -84,19 +84,21 @@ class HistoryJob(Job[HistoryHold]):
         super().__init__(tools)
         self._events = ConnectorLog(tools.links.quick_admin, tools.links.app)
         topology = tools.links.topics.topology
-        self._histories_of = cache(lambda at: history_inputs(topology, topology.sub_topologies[at]))
+        self._histories_of = cache(
+            lambda number: history_inputs(topology, topology.sub_topologies[number])
+        )
 
     def join(self, task: Task, last: TaskPosition) -> HistoryHold:
         return HistoryHold(task, self._links.topics.topology, last)
 
     def poll(self, shares: Sequence[HistoryHold]) -> Sequence[HistoryHold]:
-        held = [one for one in shares if one.holds_handover]
+        held = [share for share in shares if share.holds_handover]
         if held and self._barriers.may_ask():
             with self._asking_cluster():
                 self._events.read()
                 for share in held:
                     self._find_ends(share)
-        return [one for one in held if one.ends]
+        return [share for share in held if share.ends]
 
     def need(self, share: HistoryHold) -> Need | None:
         return Need.COMMIT if share.processed() else None
@@ -115,13 +117,15 @@ class HistoryJob(Job[HistoryHold]):
                 continue
             if all(
                 self._barriers.has_passed(
-                    ("history", name, one), partial(self._is_written, name, one)
+                    ("history", name, topic), partial(self._is_written, name, topic)
                 )
-                for one in topics
-                if one != name
+                for topic in topics
+                if topic != name
             ):
                 parts = [Partition(topic, partition) for topic in topics]
-                ends = {p.topic: end for p, end in links.quick_admin.end_offsets(parts).items()}
+                ends = {
+                    part.topic: end for part, end in links.quick_admin.end_offsets(parts).items()
+                }
                 if name in ends:
                     ends[name] = min(ends[name], ended[0].ends.get(partition, 0))
                 share.ends[name] = ends
@@ -134,8 +138,10 @@ class HistoryJob(Job[HistoryHold]):
         topology, counts = self._links.topics.topology, self._links.topics.counts
         done = {
             part
-            for part, one in positions.items()
-            if name in one.histories and all(one.histories.values()) and one.has_filled(topic)
+            for part, position in positions.items()
+            if name in position.histories
+            and all(position.histories.values())
+            and position.has_filled(topic)
         }
         return all(
             any((source, number) in done for source in writer.topics)

@@ -76,13 +76,13 @@ def _counters(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...],
         "records",
         "Committed records that a step got (processed), and those of them that it left out.",
         ("step", "outcome"),
-        {(one.name, kind): one.outcomes.get(kind, 0) for one in steps for kind in OUTCOMES},
+        {(step.name, kind): step.outcomes.get(kind, 0) for step in steps for kind in OUTCOMES},
     )
     yield (
         "newer_rows",
         "Committed records that a lookup without history= joined with a row newer than the record.",
         ("step",),
-        {(one.name,): one.outcomes.get("newer_rows", 0) for one in steps},
+        {(step.name,): step.outcomes.get("newer_rows", 0) for step in steps},
     )
     yield (
         "records_read",
@@ -94,14 +94,14 @@ def _counters(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...],
         "step_busy_seconds",
         "Time in a step, or with one of its async calls running. Its rate is the step's share.",
         ("step",),
-        {(one.name,): one.busy_s for one in steps},
+        {(step.name,): step.busy_s for step in steps},
     )
-    in_pool = {one.name for one in report.graph.steps if one.concurrency}
+    in_pool = {step.name for step in report.graph.steps if step.concurrency}
     yield (
         "step_call_seconds",
         "Time of all async calls of a step. Its rate is the number that run at once.",
         ("step",),
-        {(one.name,): one.call_s for one in steps if one.name in in_pool},
+        {(step.name,): step.call_s for step in steps if step.name in in_pool},
     )
     yield (
         "thread_seconds",
@@ -125,12 +125,12 @@ def _counters(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...],
         "Records that a source has committed or a sink has written (processed), and their bad rows.",
         ("connector", "outcome"),
         {
-            (one.name, outcome): count
-            for one in report.connectors
+            (connector.name, outcome): count
+            for connector in report.connectors
             for outcome, count in (
-                ("processed", one.records),
-                ("skipped", one.skipped),
-                ("dead_letters", one.dead_letters),
+                ("processed", connector.records),
+                ("skipped", connector.skipped),
+                ("dead_letters", connector.dead_letters),
             )
         },
     )
@@ -138,7 +138,7 @@ def _counters(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...],
         "connector_retries",
         "Times that a connector failed, and was opened again.",
         ("connector",),
-        {(one.name,): one.retries for one in report.connectors},
+        {(connector.name,): connector.retries for connector in report.connectors},
     )
 
 
@@ -147,7 +147,12 @@ def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], V
     reasons = Counter(task.wait_reason for task in report.tasks)
     remaining = sum(task.remaining for task in report.tasks)
     yield "ready", "1 if the worker is ready.", (), {(): int(not report.unready_reason)}
-    yield "tasks", "Tasks by state.", ("state",), {(s,): states[s] for s in get_args(TaskState)}
+    yield (
+        "tasks",
+        "Tasks by state.",
+        ("state",),
+        {(state,): states[state] for state in get_args(TaskState)},
+    )
     yield (
         "tasks_waiting",
         "Tasks whose results are not current, by what they wait for.",
@@ -172,8 +177,8 @@ def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], V
         "1 for a connector's state on this worker. A sink's lag is that of its group.",
         ("connector", "kind", "group", "state"),
         {
-            (one.name, one.kind, one.group, state): int(one.state == state)
-            for one in report.connectors
+            (connector.name, connector.kind, connector.group, state): int(connector.state == state)
+            for connector in report.connectors
             for state in get_args(State)
         },
     )
@@ -181,19 +186,27 @@ def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], V
         "connector_failing_seconds",
         "For how long a connector has failed again and again without moving a record.",
         ("connector",),
-        {(one.name,): one.failing_s for one in report.connectors},
+        {(connector.name,): connector.failing_s for connector in report.connectors},
     )
     yield (
         "connector_held_bytes",
         "The log that another system keeps for a source, such as the WAL behind a replication slot.",
         ("connector",),
-        {(one.name,): one.held_bytes for one in report.connectors if one.held_bytes is not None},
+        {
+            (connector.name,): connector.held_bytes
+            for connector in report.connectors
+            if connector.held_bytes is not None
+        },
     )
     yield (
         "connector_unreadable_items",
         "The files, folders or other items that a source cannot read. The worker's log names them.",
         ("connector",),
-        {(one.name,): one.unreadable for one in report.connectors if one.unreadable is not None},
+        {
+            (connector.name,): connector.unreadable
+            for connector in report.connectors
+            if connector.unreadable is not None
+        },
     )
     yield (
         "inactive_version",

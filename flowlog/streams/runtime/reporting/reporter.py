@@ -67,13 +67,13 @@ class Reporter:
             self._sampler.close()
 
     def report(self, session: Session, connectors: Iterable[ConnectorStatus] = ()) -> WorkerReport:
-        """Any thread may ask."""
+        """The worker's report as of now. Any thread may ask."""
         reason = unready_reason(session)  # First, because it may wait for the cluster.
         counters, standbys = session.tasks.counters, session.standbys
         counts, graph = counters.snapshot(), self._graph(session.topology)
         topics = Counter(dict.fromkeys(session.topology.source_topics(), 0))
-        for one in counts.values():
-            topics.update(one.topics)
+        for task_counts in counts.values():
+            topics.update(task_counts.topics)
         name, links = name_and_version(session.topology.app)[0], session.links
         inactive = inactive_versions(name, links.guard.versions, links.clock.now_ms())
         return WorkerReport(
@@ -99,7 +99,7 @@ class Reporter:
             standby_lag=standbys.lag(),
             errors=tuple(counters.last_errors()),
             connectors=tuple(connectors),
-            inactive_versions={app: one.state for app, one in inactive.items()},
+            inactive_versions={app: version.state for app, version in inactive.items()},
             losses=dict(noted_losses() - self._earlier_losses),
             calls=calls_by_step(_calls(session)),
         )
@@ -114,18 +114,26 @@ class Reporter:
 def _steps(
     graph: Graph, topics: Mapping[str, int], counts: Iterable[TaskCounts], times: Times
 ) -> tuple[StepReport, ...]:
-    """A step that is named like a topic shares its report, and decides what counts as processed."""
+    """A report for each step and topic.
+
+    A step that is named like a topic shares its report, and decides what counts as processed.
+    """
     outcomes: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for task in counts:
         for name, step in task.steps.items():
-            outcomes[name].update({outcome: n for outcome, n in asdict(step).items() if n})
+            outcomes[name].update(
+                {outcome: count for outcome, count in asdict(step).items() if count}
+            )
     steps, busy_s = [step.name for step in graph.steps], times.busy_s.copy()
     reports = []
     for name in dict.fromkeys([*topics, *steps, *outcomes, *busy_s]):
-        got = outcomes[name].pop("records", 0)
-        own = {"processed": got if name in steps else topics.get(name, got), **outcomes[name]}
-        seconds = (one.get(name, 0.0) for one in (busy_s, times.call_s, times.committed_s))
-        reports.append(StepReport(name, own, *seconds))
+        record_count = outcomes[name].pop("records", 0)
+        step_outcomes = {
+            "processed": record_count if name in steps else topics.get(name, record_count),
+            **outcomes[name],
+        }
+        seconds = (by_step.get(name, 0.0) for by_step in (busy_s, times.call_s, times.committed_s))
+        reports.append(StepReport(name, step_outcomes, *seconds))
     return tuple(reports)
 
 
@@ -145,17 +153,21 @@ def _calls(session: Session) -> Iterator[CallsReport]:
 
 
 def _tasks(session: Session, counts: Mapping[TaskId, TaskCounts]) -> tuple[TaskReport, ...]:
-    found = {
+    reports = {
         job.task_id: _restoring(session.topology, job) for job in session.tasks.restoring_jobs()
     }
     now_s = session.links.clock.monotonic_s()
     for task in list(session.tasks.running.values()):
-        found[task.id] = _running(task, counts.get(task.id, TaskCounts()), now_s)
-    return tuple(found[task_id] for task_id in sorted(found))
+        reports[task.id] = _running(task, counts.get(task.id, TaskCounts()), now_s)
+    return tuple(reports[task_id] for task_id in sorted(reports))
 
 
 def _restoring(topology: Topology, job: RestoreJob) -> TaskReport:
-    [sub] = (one for one in topology.sub_topologies if one.number == job.task_id.sub_topology)
+    [sub] = (
+        sub_topology
+        for sub_topology in topology.sub_topologies
+        if sub_topology.number == job.task_id.sub_topology
+    )
     return TaskReport(
         str(job.task_id),
         "restoring",

@@ -217,7 +217,10 @@ def _key_text(key: bytes, step: Node | None) -> str:
 
 
 def _leniency(policy: OnError) -> int:
-    """A record that no step can read is lost to all of them, so the strictest policy applies."""
+    """How willing a policy is to lose a record, from 0 to 2.
+
+    A record that no step can read is lost to all of them, so the strictest policy applies.
+    """
     return 2 if policy == SKIP else int(isinstance(policy, Dlq))
 
 
@@ -231,7 +234,10 @@ def dead_letter(
     *,
     place: str = "",
 ) -> OutRow:
-    """`place`: where a connector's row is, such as a file and line."""
+    """The dead letter for a failed record.
+
+    `place`: where a connector's row is, such as a file and line.
+    """
     fields = {
         "exception": type(error).__qualname__,
         "message": f"{place}: {error}" if place else str(error),
@@ -242,7 +248,7 @@ def dead_letter(
         key, value, timestamp_ms, headers = row[0], _encoded(row[1], serde), row[2], []
     else:
         key, value, timestamp_ms = message.key(), message.value(), message.timestamp()[1]
-        headers = [one for one in message.headers() or () if one[0] != PREFIX + "omitted"]
+        headers = [header for header in message.headers() or () if header[0] != PREFIX + "omitted"]
         fields["topic"] = message.topic()
         fields["partition"], fields["offset"] = str(message.partition()), str(message.offset())
     fields["timestamp"] = str(timestamp_ms)
@@ -289,7 +295,7 @@ def _beginning(data: bytes | None) -> str | None:
 
 
 def excerpt(text: str) -> str:
-    """An error may quote a huge value, or half a character."""
+    """Shorten and escape an error's text, which may quote a huge value or half a character."""
     if len(text) > 2 * EXCERPT_CHARACTERS:
         text = f"{text[:EXCERPT_CHARACTERS]} ... {text[-EXCERPT_CHARACTERS:]}"
     return text.encode(errors="backslashreplace").decode()

@@ -89,7 +89,10 @@ class AsyncStage(CallQueue):
         self._pulse = pulse
 
     def process(self, stream_time_ms: int) -> None:
-        """If `is_waiting` afterwards, call it again before any later stage gets its turn."""
+        """Queue the new rows, and emit the finished results.
+
+        If `is_waiting` afterwards, call it again before any later stage gets its turn.
+        """
         if self._needs_start:
             self._start_again()
         if self.inputs[0]:

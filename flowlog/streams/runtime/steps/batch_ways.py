@@ -52,7 +52,7 @@ def writers_of(node: Node, outputs: Outputs) -> list[Run]:
 
 
 class BatchWay:
-    """Takes the messages of its task's only topic."""
+    """A fast path for the messages of a task's only topic."""
 
     def __init__(
         self, pipeline: Pipeline, plan: BatchPlan, arguments: Mapping[str, Any], usual: Run
@@ -103,7 +103,7 @@ class FrameWay(BatchWay):
             pipeline.follow(node, results)
 
     def _frame_of(self, step: FrameStep, messages: Sequence[Any]) -> tuple[Any, int]:
-        """Also its latest time. It raises if any record is unusual."""
+        """The messages as a frame, and its latest time. It raises if any record is unusual."""
         from flowlog.streams.frames.columns import bounds_of
 
         keys, encoded = _keys_and_values(messages)
@@ -123,8 +123,8 @@ class FrameWay(BatchWay):
         inputs, read = step.inputs, self._topic.timestamp_of
         field = None if read is None else declared_ts(read)
         is_column = field in inputs.values.names
-        if (read is None or is_column) and (found := inputs.values.read(encoded)):
-            arrays, built = found
+        if (read is None or is_column) and (columns := inputs.values.read(encoded)):
+            arrays, built = columns
             if field in built:
                 return arrays, inputs.times_ms(times_ms_of(read, built[field]))
             if field is None or isinstance(read, attrgetter):
@@ -159,9 +159,9 @@ class ColumnWay(BatchWay):
 
     def _pieces(self, keys: list[Any], values: list[Any]) -> Iterator[slice]:
         """The runs of plain records that are long enough."""
-        cuts = [] if all(values) else [at for at, value in enumerate(values) if not value]
+        cuts = [] if all(values) else [index for index, value in enumerate(values) if not value]
         if self._plan.source.is_repartition and not all(keys):
-            cuts += [at for at, key in enumerate(keys) if key is None]
+            cuts += [index for index, key in enumerate(keys) if key is None]
         start = 0
         for end in (*sorted(cuts), len(values)):
             if end - start >= COLUMN_ROWS_MIN:
@@ -169,7 +169,7 @@ class ColumnWay(BatchWay):
             start = end + 1
 
     def _take(self, messages: Sequence[Any], keys: list[Any], values: list[Any]) -> bool:
-        """False if it has left the messages to the usual way."""
+        """Process the messages as columns. Returns False if it leaves them to the usual way."""
         try:
             batch = self._batch_of(messages, keys, values)
             effects = list(self._effects(self._plan.steps, batch))
@@ -234,16 +234,24 @@ class ColumnWay(BatchWay):
         saved_count, combiner = 0, table and table.combiner
         if table and combiner and (blocks := self._blocks(table, combiner, batch, sent)):
             batch = batch.only(places := sorted(blocks))
-            own = list(map(blocks.get, places))
-            headers = [x or one.headers() for x, one in zip(own, batch.messages, strict=True)]
-            values = [b"" if x else one for x, one in zip(own, batch.values, strict=True)]
-            saved_count = len(clocks) - sum(combiner.rows_per_block if x else 1 for x in own)
+            block_headers = list(map(blocks.get, places))
+            headers = [
+                block or message.headers()
+                for block, message in zip(block_headers, batch.messages, strict=True)
+            ]
+            values = [
+                b"" if block else value
+                for block, value in zip(block_headers, batch.values, strict=True)
+            ]
+            saved_count = len(clocks) - sum(
+                combiner.rows_per_block if block else 1 for block in block_headers
+            )
         else:
             headers, values = [message.headers() for message in batch.messages], batch.values
         if step.written.delay_ms is None and clocks[-1] - earliest_ms > sent.grace_ms:
-            for at, lag_ms in enumerate(map(sub, batch.clocks, batch.times)):
+            for index, lag_ms in enumerate(map(sub, batch.clocks, batch.times)):
                 if lag_ms > sent.grace_ms:
-                    headers[at] = with_time(headers[at], batch.clocks[at])
+                    headers[index] = with_time(headers[index], batch.clocks[index])
 
         def send() -> None:
             sent.time_ms = clocks[-1]
@@ -273,12 +281,18 @@ def _clock_in(headers: Headers, now_ms: int) -> int:
 
 
 def _keys_and_values(messages: Sequence[Any]) -> tuple[list[Any], list[Any]]:
-    found = codec and codec.keys_and_values(messages)
-    return found or ([one.key() for one in messages], [one.value() for one in messages])
+    columns = codec and codec.keys_and_values(messages)
+    return columns or (
+        [message.key() for message in messages],
+        [message.value() for message in messages],
+    )
 
 
 def _encoded(node: Node, keys: list[Any]) -> list[bytes]:
-    """Raises whatever the serde raises, and ValueError for None, which the usual way reports."""
+    """Encode keys.
+
+    Raises whatever the serde raises, and ValueError for None, which the usual way reports.
+    """
     assert node.key_serde is not None, node.name
     if not all(keys) and None in keys:
         raise ValueError("a key is missing")

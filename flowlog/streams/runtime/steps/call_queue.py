@@ -197,9 +197,9 @@ class CallQueue(ABC):
         """Queue a batch, at whose end the step has this stream time."""
         holds_ms = [self._time_ms] * len(rows)
         if self.rules.needs_exact_time and not self.rules.has_delayed_input:
-            for at in reversed(range(len(rows))):  # A late record may name a later time.
-                time_ms = min(time_ms, rows[at][4])
-                holds_ms[at] = max(time_ms, self._time_ms)
+            for index in reversed(range(len(rows))):  # A late record may name a later time.
+                time_ms = min(time_ms, rows[index][4])
+                holds_ms[index] = max(time_ms, self._time_ms)
         group, now_s = self._next_number, self._pool.now_s()
         return [
             self._append(row, group, hold_ms, now_s)
@@ -355,11 +355,11 @@ class CallQueue(ABC):
         self._needs_start = bool(self.records)
 
     def _load_results(self, offset: int, row: bytes) -> None:
-        """Only a step that starts its calls ahead of its task has a use for them."""
+        """Discard stored results. Only a step that starts its calls ahead has a use for them."""
         self.log.delete(offset)
 
     def _start_again(self) -> None:
-        """After a `load`, or after `cancel`."""
+        """Start the calls of all unfinished records, after a `load` or a `cancel`."""
         self._needs_start = False
         self._start([record for record in self.records.values() if not record.is_done])
 

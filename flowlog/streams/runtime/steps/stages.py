@@ -97,7 +97,9 @@ class OperatorStage:
         self._needs = node.in_view.needs if node.in_view else None
         self._on_failure = on_failure
         self._partly_late = partly_late
-        self._warnings = [one for one in (*late, partly_late) if isinstance(one, LateRecords)]
+        self._warnings = [
+            handler for handler in (*late, partly_late) if isinstance(handler, LateRecords)
+        ]
         self._counts = counts
         self._drops = drops
         self._context, self._old_records = context, old_records
@@ -224,9 +226,9 @@ class OperatorStage:
         if self.delay_ms is not None:
             seen = replace(seen, clocks=[self.now_ms] * len(batch))
         elif (held_ms := self.held_ms) is not None:
-            seen = replace(seen, clocks=[ms if ms < held_ms else held_ms for ms in batch.clocks])
+            seen = replace(seen, clocks=[clock_ms if clock_ms < held_ms else held_ms for clock_ms in batch.clocks])
         elif (end_ms := self.end_ms) is not None:
-            seen = replace(seen, clocks=[max(ms, end_ms) for ms in batch.clocks])
+            seen = replace(seen, clocks=[max(clock_ms, end_ms) for clock_ms in batch.clocks])
         groups, rest = seen.groups(node.window, *fold.columns(batch))
 
         def apply() -> None:
@@ -236,7 +238,9 @@ class OperatorStage:
             if failed := self.operator.process_groups(groups, fold.update):
                 rest.extend(seen.places_of(node.window, failed))
             self._counts["records"] += len(batch) - len(rest)
-            self.inputs[0].extend(batch.row(at, has_value=node.reads_values) for at in sorted(rest))
+            self.inputs[0].extend(
+                batch.row(index, has_value=node.reads_values) for index in sorted(rest)
+            )
 
         return apply
 
@@ -259,15 +263,15 @@ class OperatorStage:
         """Take the data of these keys out of these stored rows; see `Operator.erase`."""
         name, stores = self.node.name, self._context.stores
         if not self.operator.erase(rows.keys(), time_ms):
-            for at, stored in rows.items():
-                rest = layout.value_without(at, unpack_value(stored)[1], keys)
-                self._erased.changes.append((at, rest and pack_value(time_ms, rest)))
-                self._erased.changelog.append((layout.changelog_key(at), rest, time_ms))
+            for row_key, stored in rows.items():
+                rest = layout.value_without(row_key, unpack_value(stored)[1], keys)
+                self._erased.changes.append((row_key, rest and pack_value(time_ms, rest)))
+                self._erased.changelog.append((layout.changelog_key(row_key), rest, time_ms))
             without = WithoutRows(stores[name], dict(self._erased.changes))
             self._build_on({**stores, name: without}, self.now_ms)
 
     def build_again(self) -> None:
-        """Its store has changed, and its operator has not run since it was built."""
+        """Make a new operator, because the store has changed. The old one must not have run."""
         is_due = self.operator.due is not None
         self._build_on(self._context.stores, self._context.now_ms)
         if is_due:

@@ -59,7 +59,9 @@ class TaskCalls:
         """Whether a commit may store records and results now; `jobs.open_calls` decides."""
         self.leave_by_s = self._start_until_s = inf
         self._topology, self._sub_topology, self._pool = topology, sub_topology, pool
-        self._one_by_one = {s.topic.name for s in sub_topology.sources if s.is_one_by_one}
+        self._one_by_one = {
+            source.topic.name for source in sub_topology.sources if source.is_one_by_one
+        }
         self._calls_before: dict[Node, list[Node]] = {}
         for stage in sub_topology.stages:
             if stage.node.concurrency:
@@ -68,7 +70,9 @@ class TaskCalls:
 
     def bind(self, queues: Sequence[CallQueue], pulse: Pulse) -> None:
         topology, sub_topology = self._topology, self._sub_topology
-        self.stages = [q for q in queues if q.may_suspend and q.node not in topology.off]
+        self.stages = [
+            queue for queue in queues if queue.may_suspend and queue.node not in topology.off
+        ]
         self.queues = {queue.node: queue for queue in self.stages}
         may_be_ahead: dict[Node, AsyncStage] = {}
         for queue in self.stages:
@@ -155,7 +159,7 @@ class TaskCalls:
         return max(stage.longest_s for stage in self.stages)
 
     def poll(self) -> None:
-        """Called in each pass of the loop."""
+        """Let the queues start what is due. Called in each pass of the loop."""
         for stage in self.stages:
             if self._pool.now_s() >= self._start_until_s:
                 stage.stop_starting()
@@ -212,7 +216,8 @@ class TaskCalls:
             if step in self.queues and self.queues[step].records:
                 oldest = next(iter(self.queues[step].records.values()))
                 settled = {
-                    topic: min(at, oldest.offsets.get(topic, 0)) for topic, at in settled.items()
+                    topic: min(offset, oldest.offsets.get(topic, 0))
+                    for topic, offset in settled.items()
                 }
         return settled
 
@@ -258,7 +263,10 @@ def may_query(sub_topology: SubTopology) -> bool:
 
 
 def _held_steps(sub_topology: SubTopology, stages: Sequence[CallQueue]) -> set[Node]:
-    """Inputs may alternate with every record, so a turn alone would run one call at a time."""
+    """The steps for `TaskCalls.held`.
+
+    Inputs may alternate with every record, so a turn alone would run one call at a time.
+    """
     sources = sub_topology.sources
     if not stages or len(sources) == 1 or any(source.is_one_by_one for source in sources):
         return set()

@@ -106,7 +106,9 @@ class Task:
             [self._input(source, plan, upstream, position) for source in sources],
             plan.timing.arrival_s,
         )
-        self._merged = {one.name: one for one in self.inputs.topics if isinstance(one, MergedInput)}
+        self._merged = {
+            topic.name: topic for topic in self.inputs.topics if isinstance(topic, MergedInput)
+        }
         self.progress = TaskProgress(
             plan,
             position,
@@ -285,7 +287,7 @@ class Task:
 
     def _inputs_read(self) -> dict[str, tuple[str, int]]:
         ids = self._topic_ids
-        return {topic: (ids.get(topic, ""), at) for topic, at in self.next_offsets.items()}
+        return {topic: (ids.get(topic, ""), offset) for topic, offset in self.next_offsets.items()}
 
     def position(self, *, owner: str = "", producer: str = "", member: str = "") -> TaskPosition:
         """The position to store in the commit metadata."""
@@ -293,13 +295,13 @@ class Task:
         senders = {*self.pipeline.command_senders(), *self.committed_position.command_senders}
         position = TaskPosition(
             stream_time_ms=self.stream_time_ms,
-            done={name: one.pack_done() for name, one in self._merged.items()},
+            done={name: merged.pack_done() for name, merged in self._merged.items()},
             own_inputs=tuple(sorted(self._stream_topics & written)),
             command_senders=tuple(sorted(senders)),
             routed={
-                name: dict(one.input_offsets)
-                for name, one in self._merged.items()
-                if isinstance(one, RoutedInput)
+                name: dict(merged.input_offsets)
+                for name, merged in self._merged.items()
+                if isinstance(merged, RoutedInput)
             },
             placement=self._topology.placement.number,
             loading=self.inputs.loading,
@@ -372,11 +374,11 @@ class Task:
         loads = source.node.mirrors_topic and (
             is_new or name in (*position.loading, *self._loaded_first) or self._is_awaited()
         )
-        own = plan_input(self._topology, source)
+        input_plan = plan_input(self._topology, source)
         if name not in plan.reads or not plan.reads[name].is_sorted:
-            return own.open(lambda _: self.stream_time_ms, loads=loads)
+            return input_plan.open(lambda _: self.stream_time_ms, loads=loads)
         writers = name, upstream.writers[name], upstream.commits[name]
-        options: Any = {"is_table": own.is_table, "offset": offset, "done": done}
+        options: Any = {"is_table": input_plan.is_table, "offset": offset, "done": done}
         options["arrival_s"] = plan.timing.arrival_s
         if source.route is None:
             return MergedInput(*writers, **options)

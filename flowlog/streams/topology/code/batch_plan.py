@@ -52,13 +52,13 @@ class BatchStep:
             yield self.selector
         combiner = self.sole_reader and self.sole_reader.combiner
         if fold := combiner.fold if combiner else self.node.group_fold:
-            yield from (one.function for one in fold.inputs)
+            yield from (fold_input.function for fold_input in fold.inputs)
         for child in self.children:
             yield from child.functions()
 
     @property
     def makes_blocks(self) -> bool:
-        return self.sole_reader is not None or any(one.makes_blocks for one in self.children)
+        return self.sole_reader is not None or any(child.makes_blocks for child in self.children)
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +90,7 @@ class _NeedsRecordsError(Exception):
 
 
 def plan_batches(topology: Topology, sub_topology: SubTopology) -> BatchPlan | None:
-    """None if its tasks must take every batch record by record."""
+    """A sub-topology's plan; None if its tasks must take every batch record by record."""
     if len(sub_topology.sources) != 1 or not _is_plain(source := sub_topology.sources[0]):
         return None
     match source.node.children:
@@ -110,7 +110,9 @@ def plan_batches(topology: Topology, sub_topology: SubTopology) -> BatchPlan | N
 def _is_plain(source: Source) -> bool:
     """Whether its segment only decodes the records before the steps get them."""
     root, topic = source.node, source.topic
-    is_converted = any(isinstance(one, Converted) for one in (topic.key_serde, topic.value_serde))
+    is_converted = any(
+        isinstance(serde, Converted) for serde in (topic.key_serde, topic.value_serde)
+    )
     is_special = root.owner or root.is_router or source.route or source.is_partial or is_converted
     return root.decodes_stream and bool(root.children) and not (is_special or root.changes_key)
 
@@ -122,7 +124,7 @@ class _Planner:
         self._topology = topology
         [self._source] = sub_topology.sources
         self._serde = self._source.topic.value_serde
-        self._writes = {one.node: one for one in sub_topology.writes}
+        self._writes = {written.node: written for written in sub_topology.writes}
 
     def plan(self) -> BatchPlan:
         source = self._source
@@ -132,8 +134,8 @@ class _Planner:
         # A count alone decodes nothing, so it also takes values that do not fit their type.
         if time is None and not any(step.node.reads_values for step in steps):
             return BatchPlan(source, steps=steps)
-        functions = [time, *(one for step in steps for one in step.functions())]
-        names = sorted({name for one in functions if one for name in one.fields})
+        functions = [time, *(function for step in steps for function in step.functions())]
+        names = sorted({name for function in functions if function for name in function.fields})
         return BatchPlan(source, steps=steps, time=time, read=_reader(source, names))
 
     def _step(self, node: Node) -> BatchStep:
@@ -157,9 +159,9 @@ class _Planner:
         return table if table and table.combiner and is_alone and not others else None
 
     def _function(self, function: Any) -> ColumnFunction:
-        if (found := column_function(function, self._serde.type)) is None:
+        if (on_columns := column_function(function, self._serde.type)) is None:
             raise _NeedsRecordsError
-        return found
+        return on_columns
 
 
 def _reader(source: Source, names: Sequence[str]) -> ReadFields:

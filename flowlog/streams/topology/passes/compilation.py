@@ -47,13 +47,16 @@ class Compilation:
     parts: list[list[Root]] = field(default_factory=list)
 
     def steps_of(self, kind: type[N]) -> list[N]:
-        """For a pass that rewrites the steps of one kind. Any other pass asks for facts."""
+        """The steps of one class.
+
+        For a pass that rewrites the steps of one kind. Any other pass asks for facts.
+        """
         return [step for step in self.steps if isinstance(step, kind)]
 
     def steps_behind(self, roots: Iterable[Node]) -> list[Node]:
         """The steps of the task that reads these, in order."""
-        found = {step for root in roots for step in steps_in_task(root, self.repartitions)}
-        return [step for step in self.steps if step in found]
+        reached = {step for root in roots for step in steps_in_task(root, self.repartitions)}
+        return [step for step in self.steps if step in reached]
 
     def update(self, **fields: Any) -> None:
         """Set fields of the result."""
