@@ -32,7 +32,10 @@ class _DraftSink:
 
 
 class Drafts:
-    """The drafts of one worker's sinks. `close` discards what is not published."""
+    """The drafts in which one worker's sinks stage their output until it is published.
+
+    `close` discards what is not published.
+    """
 
     def __init__(self, admin: Admin, sinks: Sequence[DeclaredSink], *, is_whole: bool) -> None:
         self._admin, self._sinks, self._is_whole = admin, sinks, is_whole

@@ -48,7 +48,7 @@ _NEW_TARGET: Final = (
 
 
 class EarlierRows:
-    """The plan for the earlier rows in an app's targets.
+    """Plans whether to replace the rows that earlier runs left in the targets of an app's sinks.
 
     Call one of the `plan` methods first.
 

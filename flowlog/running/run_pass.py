@@ -18,7 +18,10 @@ from .run_watch import RunWatch
 
 
 class RunPass:
-    """Runs one worker until the drafts have all results. Only a data folder has `following`."""
+    """Runs one worker of a batch run until its sinks have staged all results.
+
+    Only a data folder has `following`.
+    """
 
     def __init__(
         self,

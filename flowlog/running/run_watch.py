@@ -56,7 +56,9 @@ class RunWatch:
             pause_s = min(pause_s * 1.2, PAUSE_S)
             for status in self._connectors.statuses():
                 if status.failing_s > FAILING_S:
-                    raise ConnectorError(f"{status.kind} {status.name} keeps failing: {status.error}")
+                    raise ConnectorError(
+                        f"{status.kind} {status.name} keeps failing: {status.error}"
+                    )
             if time.monotonic() > report_s:
                 report_s, before, count = report_s + REPORT_S, count, self._record_count()
                 level = logging.WARNING if count == before else logging.INFO

@@ -203,7 +203,10 @@ def _needs_code(node: StoreNode) -> bool:
 
 
 class _ShownRows:
-    """A `StoreWatcher`. It notes which rows change, and writes them when the store is closed."""
+    """A `StoreWatcher` that stores a table's rows as readers see them.
+
+    It notes which rows change, and writes them when the store is closed.
+    """
 
     def __init__(self, node: StoreNode, store: RocksStore) -> None:
         self._node, self._store = node, store

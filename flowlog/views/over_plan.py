@@ -34,7 +34,10 @@ class Pick:
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """A frame. Its ends are inclusive, negative before the current row, and None if unbounded."""
+    """The frame of an SQL window function.
+
+    Its ends are inclusive, negative before the current row, and None if unbounded.
+    """
 
     kind: Literal["rows", "range"]
     start: int | None

@@ -444,7 +444,10 @@ def _behind(committed: Offsets, ends: Offsets, gaps: _Gaps) -> str:
 
 
 class _Gaps:
-    """Reads from the committed offsets to the ends: markers and aborted records need no commit."""
+    """Finds the partitions with records after their committed offsets.
+
+    Transaction markers and aborted records need no commit.
+    """
 
     def __init__(self, connection: KafkaConnection, ends: Offsets) -> None:
         self._connection = connection

@@ -20,7 +20,10 @@ T = TypeVar("T")
 
 
 class Line:
-    """A queue of calls. Tasks wake in no fixed order, so the first to wake runs all that wait."""
+    """A queue that keeps a topic's async sends in order.
+
+    Tasks wake in no fixed order, so the first to wake runs all that wait.
+    """
 
     def __init__(self) -> None:
         self._waiting = OrderedDict[Future[Any], Callable[[], Any]]()

@@ -33,7 +33,7 @@ Writes = Mapping[str, set[str]]
 
 
 class LoopWatch:
-    """Follows the rounds of one wait."""
+    """Tells one `app.caught_up` when a loop of topics holds only the results of later input."""
 
     def __init__(
         self,

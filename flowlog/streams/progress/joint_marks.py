@@ -28,7 +28,7 @@ class Report(NamedTuple):
 
 
 class JointMarks:
-    """The marks of one commit."""
+    """Combines the watermark records (marks) that a worker's tasks send in one commit."""
 
     def __init__(self) -> None:
         self._reports = defaultdict[tuple[str, int], list[Report]](list)

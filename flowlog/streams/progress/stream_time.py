@@ -44,7 +44,10 @@ PassableAt = Callable[[str, int], float]
 
 
 class _Reached(Struct, gc=False):
-    """A `latest_ms` from input that was written by a moment, and when time may follow it."""
+    """An event time that the input written by `written_s` has reached.
+
+    Stream time may follow it at `due_s`.
+    """
 
     written_s: float
     due_s: float

@@ -60,7 +60,10 @@ class Writer(Struct, eq=False, gc=False):
 
 
 class Writers:
-    """The writers by their numbers in the marks. Those that share a joint mark share a row."""
+    """The event times of the tasks that write a repartition topic, by their numbers in the marks.
+
+    Those that share a joint mark share a row.
+    """
 
     def __init__(self, count: int, absent: Collection[int] = ()) -> None:
         """`absent`: numbers that no task has now. They are idle, whatever their last marks say."""

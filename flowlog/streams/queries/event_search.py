@@ -19,7 +19,7 @@ from .event_index import EventPlaces, LastEvent, first_place
 
 @dataclass(slots=True)
 class EventSearch:
-    """The search for one key.
+    """The search for one key's events.
 
     ask: given a partition and a place, returns its worker's entries, and the version of the key's
         state there; None if no worker answers.

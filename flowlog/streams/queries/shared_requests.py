@@ -57,7 +57,10 @@ class _Lookup:
 
 
 class SharedRequests:
-    """The queues of one client or worker. Any thread may use them."""
+    """The queues that batch one client's or worker's key lookups into HTTP requests.
+
+    Any thread may use them.
+    """
 
     def __init__(self, send: SendKeys) -> None:
         self._send = send

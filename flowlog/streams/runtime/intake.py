@@ -39,7 +39,7 @@ KEPT_BYTES: Final = 128 << 10
 
 
 class Intake:
-    """Stands between a worker's consumer and its tasks."""
+    """Hands a worker's polled messages to its tasks, and pauses partitions with full buffers."""
 
     def __init__(
         self,

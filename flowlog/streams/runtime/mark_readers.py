@@ -25,7 +25,10 @@ CHECK_S: Final = 5.0
 
 
 class MarkReaders:
-    """Checks whether all workers can read joint marks. Used by the task thread only."""
+    """Checks whether all workers can read combined watermark records (joint marks).
+
+    Used by the task thread only.
+    """
 
     def __init__(self, links: Links) -> None:
         self._links = links

@@ -139,7 +139,10 @@ class Worker(ServedWorker):
         )
         state_dir = data_path(state_dir or DEFAULT_STATE_DIR)
         self._trail_file = state_dir / f".{self._name}.running-batch"
-        tasks = [[node.name for node in sub_topology.stores] for sub_topology in app.topology().sub_topologies]
+        tasks = [
+            [node.name for node in sub_topology.stores]
+            for sub_topology in app.topology().sub_topologies
+        ]
         open_store = open_store or StoreFolders(state_dir / self._name, memory, tasks).open_store
         self.connectors = Connectors(app.topology().connectors, FileInputs(app.topology()).tables)
         for name, sources in sources_of_sinks(app.topology()).items():

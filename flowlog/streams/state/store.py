@@ -103,7 +103,10 @@ class IndexKeeper(Protocol):
 
 
 class StoreWatcher(Protocol):
-    """Keeps something of its own in a store's key space for indexes, which `clear` empties too."""
+    """An observer of a store's changes.
+
+    It keeps data of its own in the store's key space for indexes, which `clear` empties too.
+    """
 
     def note_changes(self, changes: Collection[Change]) -> None:
         """Note changes that are about to be written."""

@@ -9,7 +9,7 @@ import msgspec
 
 
 class Placement(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The placement of an app's state. It holds for all versions, and a reset keeps it.
+    """How an app's state is partitioned. It holds for all versions, and a reset keeps it.
 
     See `input_routers` for its effect.
 

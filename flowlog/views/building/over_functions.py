@@ -67,7 +67,9 @@ class Aggregating:
 
 @dataclass(frozen=True, slots=True)
 class Picking:
-    """A fold for a `Pick`. Its values are whether it has found its row, and that row's value.
+    """A fold that finds the row which a window function such as `lag` picks.
+
+    Its values are whether it has found its row, and that row's value.
 
     A state is the number of rows that it has passed over, or else the encoded value.
     """

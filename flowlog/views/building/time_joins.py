@@ -43,7 +43,7 @@ from .whole_times import with_whole_times
 
 @dataclass(frozen=True, slots=True)
 class _Sides:
-    """The two inputs under their keys.
+    """The two inputs of an interval or ASOF join, keyed for the join.
 
     values: the columns of both, as expressions over the inputs.
     key: the records' key, if they are joined by it. The columns `in_key` are not in their values.

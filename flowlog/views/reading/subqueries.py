@@ -54,7 +54,7 @@ _COMPARISONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class _Test:
-    """The rows of EXISTS, IN, ANY or ALL.
+    """The subquery of an EXISTS, IN, ANY or ALL, and how its rows are tested.
 
     match: except for EXISTS, the comparison with each of them.
     unknown: if `match` may be NULL, two conditions: the tested value is NULL, and a row's value is.

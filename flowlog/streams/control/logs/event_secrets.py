@@ -22,7 +22,10 @@ READ_WAIT_S: Final = 70.0
 
 
 class EventSecrets:
-    """A copy of the topic's first partition in memory, read on first use. Any thread may use it."""
+    """The secrets that encrypt an aggregate's events.
+
+    They are read into memory from the topic's first partition on first use. Any thread may use it.
+    """
 
     def __init__(self, admin: Admin, topic: str) -> None:
         self._admin, self._part = admin, Partition(topic, 0)

@@ -29,7 +29,7 @@ PartAction = Literal["keep", "migrate", "recompute", "fill", "correct", "remove"
 
 
 class PlannedPart(NamedTuple):
-    """A row of the plan."""
+    """A row of `flowlog app plan`: what new code does to one part of the app."""
 
     name: str
     kind: Literal["table", "step", "sink", "view"]

@@ -68,7 +68,10 @@ class _Note(NamedTuple):
 
 @dataclass(slots=True)
 class Placed:
-    """A row during a sweep. `states`: for `FORWARD` and `BACKWARD`, the state of each function."""
+    """A row whose window functions are being recomputed.
+
+    `states`: for `FORWARD` and `BACKWARD`, the state of each function.
+    """
 
     value: Any
     states: list[Any]

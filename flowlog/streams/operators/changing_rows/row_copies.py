@@ -18,7 +18,7 @@ from .sorted_rows import SortedRows, list_of
 
 
 class RowCopies(SortedRows):
-    """One partition of the step that numbers copies.
+    """One partition of the step that numbers duplicate rows.
 
     The copy that was added last is the first to be retracted.
     """

@@ -59,7 +59,9 @@ ROW_JOIN_LAYOUT: Final = StoreLayout(
 
 
 class _Work(msgspec.Struct, array_like=True, gc=False):
-    """The net change of one identity. Its entry is written once it has met the other side's rows.
+    """The net change of one input row, which has yet to be joined.
+
+    Its entry is written once it has met the other side's rows.
 
     row: None if it was only retracted.
     next_name, match_count: the first of those rows that it has not met, and its matches until then.

@@ -25,7 +25,10 @@ from .sorted_rows import Counted, SortedRows, list_of
 
 
 class RowTable(Table):
-    """One partition of the table. It reads no retracted row, and ignores an unknown identity."""
+    """One partition of a table that is made of added and retracted rows.
+
+    It reads no retracted row, and ignores an unknown identity.
+    """
 
     def __init__(
         self,

@@ -26,7 +26,7 @@ NONCE_BYTES: Final = 12
 
 
 class Keyring(NamedTuple):
-    """How a decider reaches the secrets.
+    """The functions that give a `Decider` the secrets for encrypting events.
 
     era_of: returns the era in which a key is now.
     find: returns the secret of a key and an era, or `DESTROYED`; see `EventSecrets.find`.

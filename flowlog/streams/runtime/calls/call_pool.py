@@ -111,7 +111,10 @@ class Pause(NamedTuple):
 
 @dataclass(slots=True)
 class _Places:
-    """The calls of one step. Only the pool's thread changes them."""
+    """One step's free concurrency slots, and its waiting calls.
+
+    Only the pool's thread changes them.
+    """
 
     free_count: int
     ready: dict[Caller, list[tuple[int, Call]]] = field(default_factory=dict)

@@ -19,7 +19,10 @@ POLL_S: Final = 0.1
 
 
 class Seat:
-    """A `GroupListener` that learns its partitions, and reads none of them through the group."""
+    """A worker's membership in a connector's consumer group.
+
+    This `GroupListener` learns its partitions, and reads none of them through the group.
+    """
 
     def __init__(self, member: GroupInput) -> None:
         self.member = member

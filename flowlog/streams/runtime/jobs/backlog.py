@@ -30,7 +30,7 @@ from .job import Backlog, IsOver, Job, JobTools, Need
 
 
 class _Steps:
-    """The steps that the job is about.
+    """The steps that are affected while a worker reads the files that it started with.
 
     kept: those whose results must not be written again, and those before them.
     ranks: of those that are held, and of the kept ones that depend on time.
@@ -50,7 +50,7 @@ class _Steps:
 
 
 class BacklogShare(Share):
-    """A task's part in the backlog. This base class holds nothing.
+    """The state of `BacklogJob` in one task. This base class holds nothing.
 
     `ranks`: of the task's steps that have yet to go on.
     """
@@ -114,7 +114,10 @@ class _OwnShare(BacklogShare):
 
 
 class BacklogJob(Job[BacklogShare]):
-    """Releases the steps of the next rank whenever all before them is processed."""
+    """Lets event time go on, step by step, as the files that a worker started with are processed.
+
+    It releases the steps of the next rank whenever all before them is processed.
+    """
 
     name = "the backlog of files"
 

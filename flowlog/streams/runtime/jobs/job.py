@@ -37,7 +37,7 @@ IsOver = Callable[[], bool]
 
 
 class Need(Enum):
-    """What a step needs of its task."""
+    """What the next piece of a job's work needs of its task."""
 
     NOTHING = auto()
     TURN = auto()
@@ -48,7 +48,10 @@ class Need(Enum):
 
 @dataclass(slots=True)
 class InputEnd:
-    """How a worker's owner asks for `jobs.ending`, from any thread. It outlasts the sessions."""
+    """The request to treat a worker's input as ended, and its progress.
+
+    Any thread may make it; see `jobs.ending`. It outlasts the sessions.
+    """
 
     is_requested: bool = False
     closes_steps: bool = True
@@ -68,7 +71,9 @@ class InputEnd:
 
 @dataclass(slots=True)
 class Backlog:
-    """What `flowlog dev` and `flowlog run` ask of `jobs.backlog`. It outlasts the sessions.
+    """The options for processing the files that a worker starts with.
+
+    `flowlog dev` and `flowlog run` give this object to `jobs.backlog`. It outlasts the sessions.
 
     kept: of a recompute that has not ended. The job calls `on_recomputed`, and then removes it.
     notes_late: the commits say whether a row of a file came too late.

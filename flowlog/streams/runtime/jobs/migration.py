@@ -34,7 +34,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
 class RowWalks(Share):
-    """A task's pending walks over stored rows.
+    """A task's pending scans of stored rows, for migrations and backfills.
 
     It holds the input, the time and the queries, each as of the last commit.
     """

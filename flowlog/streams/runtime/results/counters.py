@@ -66,7 +66,7 @@ class TaskCounts:
 
 
 class Tally:
-    """Counts that may still change."""
+    """Running counts of records by topic and step, with each step's last errors."""
 
     def __init__(self) -> None:
         self.topics: Counter[str] = Counter()

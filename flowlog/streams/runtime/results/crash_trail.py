@@ -53,7 +53,10 @@ class _Records(NamedTuple):
 
 
 class CrashTrail:
-    """The trail of this process. Callers use it only while `batches_left` or `calls_left` is not 0."""
+    """Notes which records this process works on, so that a native crash can be traced to them.
+
+    Callers use it only while `batches_left` or `calls_left` is not 0.
+    """
 
     def __init__(self) -> None:
         self.batches_left = self.calls_left = 0

@@ -26,7 +26,7 @@ class PreparedSend(NamedTuple):
 
 
 class Outputs:
-    """Rows by topic, in the order in which they were made."""
+    """A task's buffered output rows by topic, in the order in which they were made."""
 
     def __init__(self, refuse: Callable[[str, Refused], None]) -> None:
         """`refuse` is called for rows that cannot be written, with their topic."""

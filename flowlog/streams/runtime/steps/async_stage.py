@@ -55,7 +55,9 @@ def may_suspend(function: AsyncFunction) -> bool:
 
 
 class AsyncStage(CallQueue):
-    """Hands the pool a call for each row as it comes. The pool's lanes keep a key's calls in order.
+    """Runs a stateless async step: it hands the `CallPool` a call for each row as it comes.
+
+    The pool's lanes keep a key's calls in order.
 
     Two kinds of rows need no queue, because their calls have ended when the stage gets to them: those
     that `LookAhead` has seen, and those of a function that never suspends, which the task thread calls.

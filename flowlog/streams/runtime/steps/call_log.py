@@ -67,7 +67,7 @@ class OpenRecord:
 
 
 class CallLog:
-    """The stored rows of one step in one task."""
+    """Stores the records and results that wait in one async step of one task."""
 
     def __init__(self, node: CallingNode) -> None:
         self._node = node

@@ -79,7 +79,7 @@ class CallTools:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueRules:
-    """What follows from the step's place in the app.
+    """The rules for an async step's queue that follow from the step's place in the app.
 
     may_go_on: whether the task may go on, and commit, while the queue has records.
     keeps_order: results leave in the order of their records, also across keys.
@@ -96,7 +96,10 @@ class QueueRules:
 
 
 class CallQueue(ABC):
-    """The queue of one step in one task. A subclass decides when a record's call starts."""
+    """The queue of unfinished records of one async step in one task.
+
+    A subclass decides when a record's call starts.
+    """
 
     may_suspend = True
     """Whether it uses the pool at all."""

@@ -51,7 +51,10 @@ class _Seen:
 
 
 class LookAhead:
-    """Starts calls ahead for one input of one task. It is false if no step there can run ahead."""
+    """Starts the calls of async steps early, for the messages in one input buffer of a task.
+
+    It is false if no step there can run ahead.
+    """
 
     def __init__(
         self, source: Source, stages: Mapping[Node, AsyncStage], pool: CallPool, pulse: Pulse

@@ -39,7 +39,10 @@ _REPEATED: Final = [(REPEAT_HEADER, b"")]
 
 
 class Rewrite:
-    """One store's rewrites. It first measures the rows, and gives up if they are too many as yet."""
+    """Writes one store's rows to its changelog again, to shorten restores.
+
+    It first measures the rows, and gives up if they are too many as yet.
+    """
 
     def __init__(
         self, store: Store, layout: StoreLayout, partition: int, start_offset: int, now_ms: int

@@ -226,7 +226,10 @@ class OperatorStage:
         if self.delay_ms is not None:
             seen = replace(seen, clocks=[self.now_ms] * len(batch))
         elif (held_ms := self.held_ms) is not None:
-            seen = replace(seen, clocks=[clock_ms if clock_ms < held_ms else held_ms for clock_ms in batch.clocks])
+            seen = replace(
+                seen,
+                clocks=[clock_ms if clock_ms < held_ms else held_ms for clock_ms in batch.clocks],
+            )
         elif (end_ms := self.end_ms) is not None:
             seen = replace(seen, clocks=[max(clock_ms, end_ms) for clock_ms in batch.clocks])
         groups, rest = seen.groups(node.window, *fold.columns(batch))

@@ -268,7 +268,10 @@ class StateCalls(CallQueue):
 
 
 class StateCallStage(OperatorStage):
-    """Hands its rows and its time to `StateCalls`. Its operator only keeps the states."""
+    """Runs an async step with state, by handing its rows and its time to `StateCalls`.
+
+    Its operator only keeps the states.
+    """
 
     def __init__(
         self, node: StatefulNode, tools: CallTools, *arguments: Any, **options: Any

@@ -91,7 +91,10 @@ class Pace:
 
 
 class OneByOne(Pace):
-    """Batches of one message. An error then loses no other, and tasks alternate in a fixed order."""
+    """A `Pace` whose batches have one message each.
+
+    An error then loses no other, and tasks alternate in a fixed order.
+    """
 
     takes_batches = False
     """While it is set, batches have the size that a fast step gets in a worker."""

@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 
 
 class Share:
-    """One job's part of one task. It ends with the task, as does the work that is not committed.
+    """The state that one long-running job, such as a backfill, keeps in one task.
+
+    It ends with the task, as does the work that is not committed.
 
     It is made before the task has its steps. After a change of what it holds back, it calls
     `Shares.refresh`.

@@ -251,8 +251,11 @@ def _shown_name(step: Node | None) -> str | None:
 
 
 class _Make:
-    """The compiled `make`. It is pickled as its source: cloudpickle would drop the file name, by
-    which a failure finds its step."""
+    """The generated function `make`, compiled from its source.
+
+    It is pickled as its source: cloudpickle would drop the file name, by which a failure finds its
+    step.
+    """
 
     def __init__(self, source: str, name: str, step_names: Sequence[str | None]) -> None:
         self._arguments = source, name, step_names

@@ -15,7 +15,10 @@ Side = Literal["left", "right"]
 
 @dataclass(frozen=True)
 class Fact:
-    """A kind of fact has a `form`, with a place for each of its fields."""
+    """A fact about a step that its stored state depends on.
+
+    Each kind has a `form`, with a place for each of its fields.
+    """
 
     form: ClassVar[str]
 
@@ -49,7 +52,10 @@ class RowsOf(Fact):
 
 @dataclass(frozen=True)
 class Input(Fact):
-    """How its records come. The app may put a key in another partition than its producer did."""
+    """The way by which records reach a step.
+
+    The app may put a key in another partition than its producer did.
+    """
 
     form = "{way} input"
     way: Literal["direct", "repartitioned", "stream"]

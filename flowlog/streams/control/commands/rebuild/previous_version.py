@@ -107,7 +107,7 @@ def delete_previous(admin: Admin, app: str, versions: Versions) -> None:
 
 
 class LetterRelease:
-    """Writes the letters of a switch's accepted failures, if the command has not done so in time."""
+    """Writes the dead letters of a rebuild's accepted failures, if the command is late with them."""
 
     def __init__(self, admin: Admin, app: str) -> None:
         """`app`: the worker's application id."""

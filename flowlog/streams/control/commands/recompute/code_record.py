@@ -18,7 +18,7 @@ _UPDATING: Final = threading.Lock()
 
 
 class CodeRecord(msgspec.Struct, frozen=True):
-    """One app's record.
+    """The stored description of the code that computed one app's state.
 
     digests: see `StepDigests`; "" for a part whose results come from several versions of its code.
     wall_clock: the steps whose results depend on when they ran.

@@ -70,7 +70,7 @@ _VERSIONS: Final = f"flowlog {__version__}, Python {sys.version_info[0]}.{sys.ve
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """What becomes of the state.
+    """The decision whether to keep or recompute an app's state.
 
     action: "restart" if the state fits the code, and "keep" if it stays although it does not.
     reason: see `Edit.reason`.
