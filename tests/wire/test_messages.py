@@ -34,7 +34,9 @@ def test_importing_messages_and_codec_loads_no_schema() -> None:
 
 
 def test_touching_one_api_loads_only_the_versions_it_needs() -> None:
+    """Without stored schemas. With them it loads none."""
     program = (
+        "from flowlog.wire import stored_schemas; stored_schemas.read = dict;"
         "import sys; from flowlog.wire import messages; messages.metadata.MetadataRequest;"
         "print(sorted({m.split('.')[2] + m.split('.')[3] for m in sys.modules"
         " if m.startswith('kio.schema.') and '.v' in m and 'header' not in m}))"
