@@ -1,6 +1,8 @@
-"""Earlier versions of a table's rows, for records still in flight; see `topology.analysis.loops`.
+"""Keeps earlier versions of a table's rows, so that delayed records join the version of their time.
 
-They are all in memory, because the store cannot find them by their key. In the store, and the same in the changelog:
+It is for records still in flight within the app; see `topology.analysis.loops`.
+
+The versions are all in memory, because the store cannot find them by their key. In the store, and the same in the changelog:
 
     replaced at ms, int64 | key …  ->  whether there was a row, uint8 | row …
 """

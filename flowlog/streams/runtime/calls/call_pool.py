@@ -46,7 +46,7 @@ _MOMENT_S: Final = 0.0001
 
 @dataclass(eq=False, slots=True)
 class Caller:
-    """One step in one task."""
+    """One step in one task, as the owner of the calls that it hands to the pool."""
 
     step: CallingNode
     task: TaskId
@@ -154,7 +154,7 @@ class _DebuggedLoop(asyncio.SelectorEventLoop):
 
 
 class CallPool:
-    """Its thread starts with the first call or resource."""
+    """Runs a worker's concurrent calls. Its thread starts with the first call or resource."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

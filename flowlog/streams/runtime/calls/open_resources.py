@@ -1,4 +1,4 @@
-"""The resources of one worker: opens them, hands them to functions, and closes them.
+"""Opens a worker's `@app.resource` objects, such as clients, hands them to functions, and closes them.
 
 Some plain functions need the running event loop, as `aiohttp.ClientSession()` does. Others refuse it, as
 Django's ORM and `asyncio.run` do. Only a call tells them apart, so one that refuses is called again while
@@ -43,7 +43,10 @@ _LOOP_REFUSALS: Final = (
 
 
 class OpenResources:
-    """`open` and `close` run in one asyncio task, as cancel scopes around a `yield` require."""
+    """The `@app.resource` objects of one worker.
+
+    `open` and `close` run in one asyncio task, as cancel scopes around a `yield` require.
+    """
 
     def __init__(self, declared: Sequence[DeclaredResource] = ()) -> None:
         self._declared = declared

@@ -1,4 +1,7 @@
-"""Runs a sink: reads committed records from the target's offsets on, and writes them in batches."""
+"""Runs a sink connector: writes a topic's committed records in batches to an external system.
+
+Reading goes on from the offsets in that system, the *target*, or in the cluster if it keeps none.
+"""
 
 from __future__ import annotations
 
