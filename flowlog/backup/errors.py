@@ -1,4 +1,7 @@
-"""The errors of backups."""
+"""The errors of backups.
+
+A backup's *cut* is where every log of the cluster ended at one instant.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
 """Makes the data directory of a first broker from a backup.
 
 The broker's own code writes it: the metadata as a snapshot, the logs as a follower would, and then
-the coordinators end the transactions that were open at the cut. A mark keeps brokers out until then.
+the coordinators end the transactions that were open at the cut. A marker file keeps brokers out until then.
+
+A backup's *cut* is where every log of the cluster ended at one instant.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Whatever disturbs a copy, be it a new leader, retention or a deleted topic, has one remedy: a new
 cut. What was copied is reused for it as an earlier backup is, so each attempt is shorter.
+
+A backup's *cut* is where every log of the cluster ended at one instant.
 """
 
 from __future__ import annotations

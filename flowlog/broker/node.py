@@ -2,6 +2,8 @@
 
 Opened in order: the data folder, the metadata log and its image, the partitions. Closed in the
 opposite order, leaving the folder marked clean.
+
+The *image* is the cluster's metadata in memory, as built from the metadata log.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Chooses between the direct transport and librdkafka."""
+"""Chooses between flowlog's own Kafka client (the *direct* transport) and librdkafka."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """`WireClient`: the blocking front of the router, for administration.
 
+The *router* is `Brokers`, the part of flowlog's own Kafka client that finds the broker for a request.
+
 A call borrows a `Brokers` from a pool and pumps it, so threads do not wait for each other.
 """
 

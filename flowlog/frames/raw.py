@@ -1,4 +1,7 @@
-"""Committed records as Arrow batches of bytes, by the direct client where it can be used."""
+"""Committed records as Arrow batches of bytes, by the direct client where it can be used.
+
+The *direct* client is flowlog's own Kafka client.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""From the native codec's columns to Arrow arrays of what is stored: the parts that all formats share."""
+"""From the native codec's columns to Arrow arrays of what is stored: the parts that all formats share.
+
+A *shape* tells the native codec which structure a value must have; see `records.shapes`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """`flowlog dev`: handles stale rows in the databases and files that sinks write to (their targets).
 
 Earlier data or code has left those rows there.
+
+A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 `drafts` then replaces them. Rows that stay meet the guard of every worker, `control/checks/doubled_rows.py`.
 A run does not wait for that: it says before it reads any input why it cannot replace them.
+
+A sink's *target* is the table, file or other system that it writes to.
 """
 
 from __future__ import annotations

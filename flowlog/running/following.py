@@ -1,6 +1,8 @@
 """Handles changes of input files under `flowlog dev` and `flowlog run --data`, for their worker.
 
 It leaves a change unread that needs a recompute, and tells its owner, who then asks `Recompute`.
+
+A *recompute* deletes an app's state after its code or files have changed, and processes the input again.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 The sinks wait until the steps have processed all input, and then write to drafts. On a data folder, a pass
 that meets a late row or a changed file ends before that, and the next one begins with a recompute.
+
+A *recompute* deletes an app's state after its code or files have changed, and processes the input
+again. A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is
+published.
 """
 
 from __future__ import annotations

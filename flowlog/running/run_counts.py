@@ -1,4 +1,7 @@
-"""Adds up the workers' record counts for the summary of `flowlog run` and `App.run_once`."""
+"""Adds up the workers' record counts for the summary of `flowlog run` and `App.run_once`.
+
+A *recompute* deletes an app's state after its code or files have changed, and processes the input again.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""One pass of a batch run (`flowlog run`): a worker, from its start until its sinks have all results."""
+"""One pass of a batch run (`flowlog run`): a worker, from its start until its sinks have all results.
+
+A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
+"""
 
 from __future__ import annotations
 

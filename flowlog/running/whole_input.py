@@ -1,7 +1,8 @@
 """Adapts an app for a `flowlog run` that keeps no state, and so reads and writes everything each time.
 
-Its sources are histories, so the order of their records makes none late. Its sinks have the same id in every
-such run, by which the next one knows the rows that it has to replace.
+Its sources are *histories*: as with `history=True`, no window closes until they are read. So the order
+of their records makes none late. Its sinks have the same id in every such run, by which the next one
+knows the rows that it has to replace.
 """
 
 from __future__ import annotations

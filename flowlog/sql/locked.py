@@ -2,6 +2,8 @@
 
 DuckDB neither counts all its memory nor stops at once, so the limits end that process.
 This module imports neither DuckDB nor Arrow.
+
+A *locked* session runs only queries of topics and tables, with no access to files or addresses.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""SQL queries: keeps locked children between statements, because a child takes most of a second to start."""
+"""SQL queries: keeps locked children between statements, because a child takes most of a second to start.
+
+A *locked child* is a child process that runs queries within limits, with no access to files.
+"""
 
 from __future__ import annotations
 

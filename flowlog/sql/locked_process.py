@@ -1,6 +1,8 @@
 """SQL queries: the process of a `locked.LockedChild`.
 
 Its arguments are its parent's id and its pipe.
+
+A *locked child* is a child process that runs queries within limits, with no access to files.
 """
 
 from __future__ import annotations

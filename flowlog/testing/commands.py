@@ -1,4 +1,4 @@
-"""A command in a `WorkerSimulation`: blocking code on the administration port, which can be killed."""
+"""A command in a `WorkerSimulation`: blocking code that uses an `Admin`, and which can be killed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Resolves a name in an SQL view's FROM to one of the app's steps, aggregates, tables or topics."""
+"""Resolves a name in an SQL view's FROM to one of the app's steps, aggregates, tables or topics.
+
+A *total* is an aggregate without GROUP BY.
+"""
 
 from __future__ import annotations
 

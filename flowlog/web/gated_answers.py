@@ -1,4 +1,7 @@
-"""Watches the answer to a caller: it withholds what no rule has allowed, and ends feeds in time."""
+"""Watches the answer to a caller: it withholds what no rule has allowed, and ends feeds in time.
+
+A *feed* is one client's subscription to changes.
+"""
 
 from __future__ import annotations
 

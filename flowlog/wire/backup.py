@@ -2,6 +2,8 @@
 
 Question and answer are MessagePack in a tagged field; see `schema.OWN_FIELDS`. Other brokers ignore
 the field, and their response lacks ours. `flowlog/backup/cut.py` explains how they are used.
+
+A backup's *cut* is where every log of the cluster ended at one instant.
 """
 
 from __future__ import annotations

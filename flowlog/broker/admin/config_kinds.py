@@ -2,6 +2,8 @@
 
 A kind knows its keys, which names it has, and which layers a value comes from. `ConfigAdmin`
 chooses the kind and writes the records.
+
+The *image* is the cluster's metadata in memory, as built from the metadata log.
 """
 
 from __future__ import annotations

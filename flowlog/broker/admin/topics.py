@@ -2,6 +2,8 @@
 
 The `decide_…` functions are pure: they turn an image and a request into metadata records, or raise
 `KafkaError`. `TopicAdmin` passes them to the controller. Topics in one request fail independently.
+
+The *image* is the cluster's metadata in memory, as built from the metadata log.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""`ImageFollower`: applies the quorum's committed records to this node's metadata image."""
+"""`ImageFollower`: applies the quorum's committed records to this node's metadata image.
+
+The *image* is the cluster's metadata in memory, as built from the metadata log.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 A change is decided against the image, appended to the metadata log, forced to disk, and only
 then applied: decide, write, replay, respond. Listeners get each committed batch, in order.
 One node is a quorum of one: its own flushed log is the commit.
+
+The *image* is the cluster's metadata in memory, as built from the metadata log.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ means absent, which in a change record means unchanged; an empty tuple means emp
 defines how records are applied. An unknown id or version is rejected, because a node that skipped a
 record would diverge from the others. Source: metadata/src/main/resources/common/metadata in
 apache/kafka.
+
+The *image* is the cluster's metadata in memory, as built from the metadata log.
 """
 
 from __future__ import annotations

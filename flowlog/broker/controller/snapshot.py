@@ -7,6 +7,8 @@
 
 Offsets inside count from 0 and mean nothing.
 Source: `RecordsSnapshotWriter` and `MetadataImage.write` in apache/kafka.
+
+The *image* is the cluster's metadata in memory, as built from the metadata log.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Connects the group coordinator to the broker's settings and topics."""
+"""Connects the group coordinator to the broker's settings and topics.
+
+The *image* is the cluster's metadata in memory, as built from the metadata log.
+"""
 
 from __future__ import annotations
 

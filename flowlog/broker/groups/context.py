@@ -1,4 +1,7 @@
-"""`GroupContext`: the settings and dependencies shared by a shard's groups."""
+"""`GroupContext`: the settings and dependencies shared by a shard's groups.
+
+A *shard* is a coordinator's state for one partition of its internal topic.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""`GroupCoordinator`: the async shell around group state, called by request handlers.
+"""`GroupCoordinator`: runs the pure state machines of groups for request handlers, and does their I/O.
 
 A method returns its response, or an awaitable if the request is parked or the log commits later, so
 a heartbeat costs a function call. Client errors and unavailable shards are reported in the
 response, not raised.
+
+A *shard* is a coordinator's state for one partition of its internal topic.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 Each type has its own folder (`classic`, `consumer`, `share`); code common to the two newer ones is
 in `modern`. A type plugs into the shard in three places: its records in `records.codec`, their
 replay in `shard.RULES`, and its timers in `shard.ON_TIMER`.
+
+A *shard* is a coordinator's state for one partition of its internal topic.
 """
 
 from __future__ import annotations

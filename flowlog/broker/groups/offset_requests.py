@@ -1,5 +1,7 @@
 """OffsetCommit, TxnOffsetCommit, OffsetFetch, OffsetDelete and DeleteGroups, over a shard.
 
+A *shard* is a coordinator's state for one partition of its internal topic.
+
 Source: `OffsetMetadataManager` in apache/kafka, group-coordinator.
 """
 

@@ -1,6 +1,8 @@
 """`OffsetStore`: the offsets of one shard's groups, committed and pending.
 
 Only the `replay` methods and `end_transaction` change them, each for a record of the log.
+
+A *shard* is a coordinator's state for one partition of its internal topic.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Another coordinator stores share state, so operations on that state wait for it. They run one at a
 time per group, while heartbeats continue.
+
+A *shard* is a coordinator's state for one partition of its internal topic.
 """
 
 from __future__ import annotations

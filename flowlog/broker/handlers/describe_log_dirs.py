@@ -4,6 +4,8 @@ Versions 1-5. v3 adds a top-level error, v4 the file system's total and free byt
 own lists the records that were set aside. Another makes it the question of a backup: see `wire/backup.py`.
 A third asks for the replicas that this broker fails to fetch, and a fourth for its tiered storage.
 Source: DescribeLogDirsRequest.json in apache/kafka; KIP-113, KIP-827.
+
+Records are *set aside*, and not deleted, if the leader's log lacks them and they may be the last copy.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Versions 0-13. Null topics (an empty list in v0) asks for all, an empty list for none. v4 lets the
 client forbid automatic creation, v7 adds leader epochs, v10 topic ids, v12 asks by id alone,
 v13 a top-level error. After auto-creation, the response waits until the topic has leaders.
-v8 and later list the authorized operations when asked: all of them here, which the gate narrows.
+v8 and later list the authorized operations when asked: all of them here, which authorization narrows.
 Source: MetadataRequest.json in apache/kafka.
 """
 

@@ -1,6 +1,8 @@
 """`RaftMachine`: leader election and commit rules of the metadata quorum. Pure.
 
-Its shell calls it with requests, answers and the time. After each call, and before anything leaves
+Its *shell* is `Quorum`, which has the disk, the clock and the network.
+
+The shell calls it with requests, answers and the time. After each call, and before anything leaves
 the node, the shell makes `state` durable if it has changed (`on_stored`); then it sends what is in
 `outbox`.
 

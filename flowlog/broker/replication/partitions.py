@@ -1,4 +1,7 @@
-"""`Partitions`: all partitions that this broker serves, kept in step with the metadata image."""
+"""`Partitions`: all partitions that this broker serves, kept in step with the metadata image.
+
+The *image* is the cluster's metadata in memory, as built from the metadata log.
+"""
 
 from __future__ import annotations
 

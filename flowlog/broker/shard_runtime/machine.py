@@ -1,5 +1,7 @@
 """The interface between `ShardRuntime` and a coordinator's pure state machine.
 
+A *shard* is a coordinator's state for one partition of its internal topic.
+
 The group and transaction coordinators implement it.
 """
 

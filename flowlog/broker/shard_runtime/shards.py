@@ -2,6 +2,8 @@
 
 Shards are loaded and unloaded as partition leadership changes. One task serves the deadlines of all
 of them: it sleeps until the earliest, and a write that brings an earlier one wakes it.
+
+A *shard* is a coordinator's state for one partition of its internal topic.
 """
 
 from __future__ import annotations

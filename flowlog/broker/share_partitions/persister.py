@@ -1,9 +1,11 @@
-"""The port between share partitions and their state storage (KIP-932).
+"""The interface between share partitions and their state storage (KIP-932).
 
 A share partition is one partition of a topic as one share group sees it. Its state is the group's
 progress (`start_offset`), the delivery state of the records from there on (`StateBatch`) and two
 fencing epochs: the state epoch, which grows whenever the state is reinitialised, and the leader
 epoch. What a method returns is committed in `__share_group_state`; it survives a crash.
+
+A *shard* is a coordinator's state for one partition of its internal topic.
 
 Source: `Persister` and `ShareCoordinatorShard` in apache/kafka.
 """

@@ -1,4 +1,7 @@
-"""Flushing a log: the recovery point, and the files to sync in order to advance it."""
+"""Flushing a log: the recovery point, and the files to sync in order to advance it.
+
+A segment is *sealed* once a newer one takes the appends.
+"""
 
 from __future__ import annotations
 

@@ -9,6 +9,8 @@ does not fit the log, the whole segment is scanned.
 It gets its name only after the log is flushed and checkpointed up to it, and is removed before the
 batches that it describes change. Releases up to 0.2.0 change them without knowing the file, so it also
 has the header of its last batch.
+
+A segment is *sealed* once a newer one takes the appends.
 """
 
 from __future__ import annotations

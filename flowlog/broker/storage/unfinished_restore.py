@@ -1,4 +1,4 @@
-"""The mark of a data directory that `flowlog restore` has not finished."""
+"""The marker file that keeps brokers out of a data directory which `flowlog restore` has not finished."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Tiered storage: one replica's view of its partition's remote segments."""
+"""Tiered storage: one replica's view of its partition's remote segments.
+
+The *head* is the object in the store that lists a partition's remote segments. Older parts of that list
+are in objects called *pages*.
+"""
 
 from __future__ import annotations
 

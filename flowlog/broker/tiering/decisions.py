@@ -1,6 +1,10 @@
 """Tiered storage: decides which remote records belong to a log, and what to upload, delete and expire.
 
 It does no I/O.
+
+Records are *set aside*, and not deleted, if the leader's log lacks them and they may be the last copy.
+The *head* is the object in the store that lists a partition's remote segments. Older parts of that list
+are in objects called *pages*.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Tiered storage: brings indexes and chunks of remote segments into memory, on demand and ahead.
 
+A *block* is a run of whole batches with one checksum, and a *chunk* is what one request downloads.
+
 Readers that need the same thing share one request. A reader starts with one block. As long as it
 goes on in order, more is read ahead for it, with several requests at once to hide their latency.
 """

@@ -1,7 +1,10 @@
 """Tiered storage: a leader's changes to the head, and the deletion of objects that it does not name.
 
-A writer claims the head before it uploads, and again after a write whose outcome it does not know.
-Each claim is a write, so every earlier compare-and-swap that is still on its way fails.
+The *head* is the object in the store that lists a partition's remote segments.
+
+A writer claims the head before it uploads, and again after a write whose outcome it does not know. A
+*claim* writes the leader's epoch into the head, so every earlier compare-and-swap that is still on its
+way fails.
 """
 
 from __future__ import annotations

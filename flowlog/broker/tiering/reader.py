@@ -3,6 +3,8 @@
 A read by offset never waits. It returns what is in memory, or a `Pending` download, so one fetch
 serves its other partitions meanwhile. The store's failures become errors at which clients keep their
 offset: CORRUPT_MESSAGE for a missing or damaged object, and otherwise KAFKA_STORAGE_ERROR.
+
+A *chunk* is a run of batches that were downloaded together.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Tiered storage: the tiering work for one replica in one leader epoch.
 
 All replicas apply local retention; the leader also uploads, expires and deletes remote segments.
+
+The *head* is the object in the store that lists a partition's remote segments.
 """
 
 from __future__ import annotations
@@ -233,7 +235,7 @@ class ReplicaTask:
 class LeaderTask(ReplicaTask):
     """A leader's task, which also uploads segments, and expires and deletes remote ones.
 
-    Nothing acts on remote segments before the head is claimed.
+    Nothing acts on remote segments before the head is claimed, which fences earlier leaders.
     """
 
     replica: Partition

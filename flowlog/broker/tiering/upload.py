@@ -1,4 +1,4 @@
-"""Tiered storage: copies one local segment to the store, and describes it as an entry.
+"""Tiered storage: copies one local segment to the store, and describes it for the list of remote segments.
 
 One request takes a whole segment. The parts of a failed upload in parts would cost money, and no
 listing of objects shows them. The checksum is CRC-32C, because MD5 and SHA-256 take many times as

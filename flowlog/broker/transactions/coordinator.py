@@ -1,4 +1,4 @@
-"""`TransactionCoordinator`: the async shell around transaction state, called by request handlers.
+"""`TransactionCoordinator`: runs the pure state machines of transactions for request handlers.
 
 A producer with the transactional id "pay" commits records to the partitions a-0 and b-0:
 
@@ -20,6 +20,8 @@ With transaction version 2 (KIP-890), `admit` adds the partitions, and each EndT
 A method returns its response, or an awaitable if it must wait for a log commit, a producer id or a
 completing transaction. Client errors and unavailable shards are reported in the response, not
 raised.
+
+A *shard* is a coordinator's state for one partition of its internal topic.
 """
 
 from __future__ import annotations

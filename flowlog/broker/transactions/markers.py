@@ -1,4 +1,7 @@
-"""Transaction markers, and `MarkerSender`, which gets one into each partition of a transaction."""
+"""Transaction markers, and `MarkerSender`, which gets one into each partition of a transaction.
+
+A *shard* is a coordinator's state for one partition of its internal topic.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`flowlog app accept`: keep the rows of stale tables."""
+"""`flowlog app accept`: keep the rows of stale tables.
+
+A table is *stale* if its rows may differ from those that a fresh run of the current code would give.
+"""
 
 from __future__ import annotations
 

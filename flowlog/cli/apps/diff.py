@@ -1,4 +1,7 @@
-"""`flowlog app diff`: how the tables of a held version differ from those of the live one."""
+"""`flowlog app diff`: how the tables of a held version differ from those of the live one.
+
+A *held* version is one that `flowlog app rebuild --hold` has computed, but has not made live.
+"""
 
 from __future__ import annotations
 

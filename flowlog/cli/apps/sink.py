@@ -1,4 +1,7 @@
-"""`flowlog sink`: write a sink's target anew, let the sink go on after a gap, or remove the sink."""
+"""`flowlog sink`: write a sink's target anew, let the sink go on after a gap, or remove the sink.
+
+A sink's *target* is the table, file or other system that it writes to.
+"""
 
 from __future__ import annotations
 

@@ -145,7 +145,7 @@ class StopRequested:
 
 @dataclass(frozen=True, slots=True)
 class ChildRequest:
-    """A request from a child with a link, which waits for `Child.answer`."""
+    """A request from a child with a `DevLink`, which waits for `Child.answer`."""
 
     child: Child
     kind: Request

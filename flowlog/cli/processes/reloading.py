@@ -3,6 +3,8 @@
 A *candidate* imports the new code and decides what becomes of the state, while the earlier worker goes
 on. Usually it then becomes the worker. A recompute needs a *follower* for that, because the candidate's
 trial may have changed the variables of the user's modules. `cli/getting_started/dev_worker.py` is their side.
+
+A *recompute* deletes an app's state after its code or files have changed, and processes the input again.
 """
 
 from __future__ import annotations

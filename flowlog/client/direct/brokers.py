@@ -4,6 +4,8 @@ and keeps the links.
 Nothing moves unless the owner calls `pump` or `wait_for_topics`. The other methods never block: they
 return what is known, and start a lookup for what is not. `call.py` sends a request to a `Target`, and
 `WireClient` is the blocking front.
+
+A *link* is a non-blocking connection to one broker.
 """
 
 from __future__ import annotations

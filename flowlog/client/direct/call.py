@@ -2,6 +2,8 @@
 broker accepts or refuses it.
 
 Neither blocks. The owner pumps the brokers until `due_s`, and polls.
+
+The *router* is `Brokers`, the part of flowlog's own Kafka client that finds the broker for a request.
 """
 
 from __future__ import annotations

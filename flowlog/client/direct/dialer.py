@@ -1,5 +1,7 @@
 """Direct Kafka client. The blocking part of a link: connecting, the TLS handshake and the login,
 each in a thread.
+
+A *link* is a non-blocking connection to one broker.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Direct Kafka client: keeps the cursors of a `Fetcher` filled, by Fetch and ListOffsets requests.
 
+A *cursor* is the reader's place in one partition, with the batches that are fetched but not delivered.
+
 Each leader has two connections, with one request on each. Partitions that are read to their end
 share a fetch that the broker parks until records arrive. All others use the quick connection, so a
 backlog, a seek or a resume never waits behind that one. There are no fetch sessions.

@@ -1,4 +1,7 @@
-"""The direct client's metadata: the addresses of its brokers, and the leaders of some topics."""
+"""The direct client's metadata: the addresses of its brokers, and the leaders of some topics.
+
+The *direct* client is flowlog's own Kafka client.
+"""
 
 from __future__ import annotations
 

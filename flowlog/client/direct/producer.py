@@ -1,5 +1,7 @@
 """Direct Kafka client: writes whole batches, each once and in order, whatever happens to leaders and links.
 
+A *link* is a non-blocking connection to one broker.
+
 A batch keeps its sequence number for good, and a broker knows the last five of a producer. So after
 any doubt a partition starts again at its oldest batch without a response, and ignores the responses
 to earlier attempts.

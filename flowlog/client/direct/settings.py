@@ -1,4 +1,7 @@
-"""The librdkafka properties that the direct client honours. Any other selects librdkafka."""
+"""The librdkafka properties that the direct client honours. Any other selects librdkafka.
+
+The *direct* client is flowlog's own Kafka client.
+"""
 
 from __future__ import annotations
 

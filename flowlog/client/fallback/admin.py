@@ -1,4 +1,7 @@
-"""`FallbackClient`: a `WireClient` that hands a request to librdkafka if the router cannot send it."""
+"""`FallbackClient`: a `WireClient` that hands a request to librdkafka if the router cannot send it.
+
+The *router* is `Brokers`, the part of flowlog's own Kafka client that finds the broker for a request.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Web console API: the progress of an app's rebuild and other operations, and the diff of a held version."""
+"""Web console API: the progress of an app's rebuild and other operations, and the diff of a held version.
+
+A *held* version is one that `flowlog app rebuild --hold` has computed, but has not made live.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 `lines` turns rows into text. `stored` keeps the file and its offsets together through kills. `writer`
 collects the changes of one batch, or those of a whole run's draft.
+
+A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations

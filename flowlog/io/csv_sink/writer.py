@@ -1,5 +1,7 @@
 """CSV and JSONL sinks. Collects changes to a file, and saves them: after each batch for a worker,
 at the end for a draft.
+
+A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ source. A file is the same if it has kept its place relative to that code:
 
 With other rows, it is a corrected file if the data folder has moved along, as to /new/data. Otherwise only
 the code was deployed to a new folder, and the file is a new delivery.
+
+A *position* is the stored record of how far one file has been read.
 """
 
 from __future__ import annotations

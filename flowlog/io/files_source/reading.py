@@ -5,6 +5,8 @@ For example, after the 100 rows of a.csv were read:
     a.csv gets 20 more rows         only these 20 are read
     a.csv is renamed to b.csv       its position moves to b.csv, and nothing is read again
     row 7 of a.csv is corrected     a table takes the new rows; a stream stops, or is recomputed
+
+A *position* is the stored record of how far one file has been read.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""File source: gives a table the rows of its files, after some of them were saved with other rows."""
+"""File source: gives a table the rows of its files, after some of them were saved with other rows.
+
+A file's *stamp* is its size and its times, which change when the file does.
+"""
 
 from __future__ import annotations
 

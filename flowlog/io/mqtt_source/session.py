@@ -8,6 +8,8 @@ MQTT cannot list a session's subscriptions, so the positions record them. A stor
     former_sessions: the client ids before `client_id=` was changed.
 
 After a change of filters the session is corrected, because a clean session would lose the queue.
+
+A source's *positions* are named values that say how far it has read the other system.
 """
 
 from __future__ import annotations

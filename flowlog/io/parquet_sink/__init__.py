@@ -1,4 +1,7 @@
-"""`fl.io.parquet`: its arguments. The writer, and so pyarrow, is imported when the sink is opened."""
+"""`fl.io.parquet`: its arguments. The writer, and so pyarrow, is imported when the sink is opened.
+
+A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
+"""
 
 from __future__ import annotations
 

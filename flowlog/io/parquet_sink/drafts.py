@@ -8,6 +8,8 @@ Writers use it as their store, and it notes what they would change.
 
 The plan decides. Whoever finds one carries it out, and then deletes the draft's files, the plan last. It
 deletes no file whose name a move fills, so it is safe to repeat. An empty plan discards the draft.
+
+A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations

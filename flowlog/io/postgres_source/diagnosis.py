@@ -1,6 +1,8 @@
 """PostgreSQL source: the checks of a start that change nothing, for `flowlog doctor` and for a rebuild.
 
 A worker may be reading, and moving the slot past the positions that these checks were given.
+
+A source's *positions* are named values that say how far it has read the other system.
 """
 
 from __future__ import annotations

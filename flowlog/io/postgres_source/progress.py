@@ -1,4 +1,7 @@
-"""The PostgreSQL source's positions `origin` and `progress`. A stored format."""
+"""The PostgreSQL source's positions `origin` and `progress`. A stored format.
+
+A source's *positions* are named values that say how far it has read the other system.
+"""
 
 from __future__ import annotations
 

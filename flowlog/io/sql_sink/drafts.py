@@ -1,6 +1,8 @@
 """SQL sink. A run's drafts of the tables of one database: one open transaction, in which each batch
 is a savepoint.
 
+A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
+
 The drafts share it, because each would otherwise wait for locks that another keeps until the run's end.
 """
 

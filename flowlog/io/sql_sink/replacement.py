@@ -1,5 +1,7 @@
 """SQL sink. Replaces the rows of one table within a draft: what happens before the sinks write, and
 afterwards.
+
+A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations

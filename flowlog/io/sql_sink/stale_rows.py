@@ -3,6 +3,8 @@
 When a draft begins to replace a table's rows, all of them are *stale*. A row that the sink writes again
 is no longer stale, and keeps its id and its other columns. The rest are deleted at the draft's end.
 The stale rows are listed in memory, because the sink's user may lack the right to create a table.
+
+A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""`fl.io.tail`: finds the file of each position by identity and content, and tells copies from other files."""
+"""`fl.io.tail`: finds the file of each position by identity and content, and tells copies from other files.
+
+A *position* is the stored record of how far one file has been read.
+"""
 
 from __future__ import annotations
 

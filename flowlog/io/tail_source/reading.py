@@ -1,4 +1,7 @@
-"""`fl.io.tail`. Follows logs: scans for their files, and turns the lines after each position into chunks."""
+"""`fl.io.tail`. Follows logs: scans for their files, and turns the lines after each position into chunks.
+
+A *position* is the stored record of how far one file has been read.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`fl.io.tail`: keeps the positions of a run of `tail` with their files, from one scan to the next."""
+"""`fl.io.tail`: keeps the positions of a run of `tail` with their files, from one scan to the next.
+
+A *position* is the stored record of how far one file has been read.
+"""
 
 from __future__ import annotations
 

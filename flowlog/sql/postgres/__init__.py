@@ -6,4 +6,6 @@ answers its `messages`, with `variables`, `commands` and `portals` for the conne
 In a locked child, `answers` runs one of the `requests`, with `parameters`, `inference`, `types` and `forms`.
 `system_queries` and `system_tables` stand in for PostgreSQL's catalogue.
 With `--dialect postgres`, the package `dialect` translates queries, and `transfers` adds COPY and cursors.
+
+A *locked* session runs only queries of topics and tables, with no access to files or addresses.
 """

@@ -1,6 +1,8 @@
 """`flowlog sql --listen`. The statements that need no child: transactions, settings, and what pools
 send to idle connections.
 
+The *child* is the restricted process in which the server runs a query.
+
 A transaction only groups settings and portals. Each query reads what is committed when it starts,
 which is PostgreSQL's level READ COMMITTED. A single query is also REPEATABLE READ, so PostgreSQL's
 dialect allows that level, which postgres_fdw asks for, and refuses a second query in it.

@@ -1,4 +1,7 @@
-"""`flowlog sql --listen`: the result of a running statement, which a client may fetch in parts."""
+"""`flowlog sql --listen`: the result of a running statement, which a client may fetch in parts.
+
+The *child* is the restricted process in which the server runs a query.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """`flowlog sql --listen`. Requests to a locked child process, and the replies: a heading, rows, and
 then warnings.
+
+A *locked child* is a child process that runs queries within limits, with no access to files.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """`flowlog sql --listen`: accepts clients, each in a thread, and sends their statements to a pool
 of locked children.
+
+A *locked child* is a child process that runs queries within limits, with no access to files.
 """
 
 from __future__ import annotations

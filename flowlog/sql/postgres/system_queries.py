@@ -6,6 +6,8 @@ any other statement.
 
 DuckDB's own `pg_catalog` lacks tables that psql reads, and would list only the topics that are
 open. Fixed answers would not last, because clients change their queries with each version.
+
+A *locked* session runs only queries of topics and tables, with no access to files or addresses.
 """
 
 from __future__ import annotations

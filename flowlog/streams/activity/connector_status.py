@@ -24,7 +24,8 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
     failing_s: for how long it has failed again and again without moving a record.
     held_bytes: the log that the other system keeps for a source, as the source last reported it.
     unreadable: how many files or other items a source cannot read now.
-    has_returned: it is a function that has ended, although neither a history nor a single run asks for an end.
+    has_returned: it is a function that has ended, although neither `history=True` nor a single run
+        asks for an end.
     """
 
     name: str

@@ -3,6 +3,9 @@
 These are its rebuild, migrations, backfills, resyncs, repartitioning and erasures.
 
 All of it comes from commits and control logs, so no worker has to answer.
+
+A *resync* has the tasks write a table's rows to its outputs again. An *erasure* is the removal of one
+key's data by `flowlog app forget`.
 """
 
 from __future__ import annotations

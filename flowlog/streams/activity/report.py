@@ -188,7 +188,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     uptime_s: by a monotonic clock; the divisor for rates.
     unready_reason: why `/readyz` fails; "" if it does not.
     hanging_call: names a function of the app that has not returned for long; "" if there is none.
-    topics: how many records it has read of each. Those of repartition topics include time marks.
+    topics: how many records it has read of each. Those of repartition topics include watermark records.
     thread_s: where the task thread was, sampled: "steps", "polling" (which includes waiting for
         input), "committing" and "other".
     commit_s: the time of all commits, added up.

@@ -3,6 +3,9 @@
 It works in rounds. Once the input is committed, its results are in the repartition topics and in the
 app's own inputs, so their ends are the next round's. A loop ends when a round finds nothing new,
 or only the results of later input; see `loops`.
+
+A *history* is the old records, in any order, that a source with `history=True` begins with. A *resync*
+has the tasks write a table's rows to its outputs again.
 """
 
 from __future__ import annotations

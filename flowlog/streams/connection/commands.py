@@ -1,6 +1,8 @@
 """The client side of event sourcing: sends commands to an `app.aggregate`, and reads its states.
 
 The blocking methods come first; async ones wrap them.
+
+An event's *era* is the number of its key's last erasure by `flowlog app forget` before it, or 0.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Streams a table's changes to HTTP clients as server-sent events; `http_routes` describes them."""
+"""Streams a table's changes to HTTP clients as server-sent events; `http_routes` describes them.
+
+A *feed* is one client's subscription to changes.
+"""
 
 from __future__ import annotations
 

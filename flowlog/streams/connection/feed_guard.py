@@ -3,6 +3,8 @@
 That code may be older or newer than the version that runs.
 
 A table's feed reads the definition log, because compaction could remove a mark in the changelog.
+
+The *definition log* is a topic that records what the stored state depends on in the app's code.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The data behind `topic.subscribe` and `table.changes`: a topic's records, or a table's changelog."""
+"""The data behind `topic.subscribe` and `table.changes`: a topic's records, or a table's changelog.
+
+A *pane* is a key's partial aggregate for a slice of time that overlapping windows share.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The protocol for sinks with append-only targets, where reprocessing would duplicate rows."""
+"""The protocol for sinks with append-only targets, where reprocessing would duplicate rows.
+
+A sink's *target* is the table, file or other system that it writes to.
+"""
 
 from __future__ import annotations
 

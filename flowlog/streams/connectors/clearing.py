@@ -1,4 +1,7 @@
-"""A sink whose rows `flowlog dev` and `flowlog run` can replace, when the app computes its results again."""
+"""A sink whose rows `flowlog dev` and `flowlog run` can replace, when the app computes its results again.
+
+A sink's *target* is the table, file or other system that it writes to.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 A worker retries a connector that raises, with growing pauses, and opens it anew for that. It stops
 only for a `ConnectorError`, and for the exceptions of a faulty program, such as `TypeError`.
+
+A sink's *target* is the table, file or other system that it writes to. A *resync* is a repair by the
+user: a source takes a new snapshot, or a sink's target is written anew.
 """
 
 from __future__ import annotations

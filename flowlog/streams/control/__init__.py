@@ -1,1 +1,1 @@
-"""Administers an app on the ports: its start checks, topics, resets, rebuilds and dead letters."""
+"""Administers an app through `ports`: its start checks, topics, resets, rebuilds and dead letters."""

@@ -1,5 +1,7 @@
 """Event-time tracking: a task's watermark (stream time), and which input it may process next.
 
+A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
+
 A task runs one partition of an app. There is no I/O and no clock here: time is an argument.
 
 A record is late only if its own partition has had a record that is newer by more than the grace, or

@@ -1,4 +1,7 @@
-"""The data that a task's event-time tracking starts from: its place in the app, and its last commit."""
+"""The data that a task's event-time tracking starts from: its place in the app, and its last commit.
+
+A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
+"""
 
 from __future__ import annotations
 

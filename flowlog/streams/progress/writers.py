@@ -11,6 +11,8 @@ were received decide the order of its records, and the marks that were processed
     HOLDING    the same
     FILTERING  waits for the time of the writer's input; otherwise as for IDLE
     IDLE       passes the writer, as far as `WriterCommits` show that it is still idle
+
+A *joint mark* is one mark that stands for several writers.
 """
 
 from __future__ import annotations

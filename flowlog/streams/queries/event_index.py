@@ -8,6 +8,8 @@ It holds neither keys nor events, so an erasure leaves it as it is. It is derive
 So it needs no topic, and no code for upgrades, restores or repartitioning. A second copy of the events,
 ordered by key, would double their size, and would have to be erased too. The task cannot write the
 index with its commit, because it does not know the events' offsets yet.
+
+An event's *era* is the number of its key's last erasure by `flowlog app forget` before it, or 0.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Event sourcing: finds one key's events by the workers' indexes, and beyond those in the topic.
 
 An index only saves reading. If it is missing, behind or of another log, the result is the same.
+
+An event's *era* is the number of its key's last erasure by `flowlog app forget` before it, or 0.
 """
 
 from __future__ import annotations

@@ -17,6 +17,8 @@ and the task reads offsets 10 and 11 again. If the worker dies after `Output.com
 owner restores ada=4 from the changelog, and reads on from offset 12.
 
 With `processing="at_least_once"` the order is the same, but no transaction takes back what was sent.
+
+A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The cluster connections that a worker's parts share during one `Session`, or group membership."""
+"""What a worker's parts share during one `Session`, which is one membership in the app's group."""
 
 from __future__ import annotations
 
@@ -15,11 +15,16 @@ from .version_guard import VersionGuard
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Links:
-    """A session's connections to the cluster; see `ports`.
+    """A session's Kafka clients (see `ports`), its clock and stop signal, and its checks of the cluster.
 
     app: the application id, which is also the group's.
     stop: set when the worker is asked to stop.
     quick_admin: like `admin`, with a short timeout.
+    guard: restricts what this version of the app reads and writes, as while it is being rebuilt.
+    formats: says which data formats the worker may write during a rolling upgrade.
+    matches: notices when other topics match the app's patterns.
+    topics: prepares, watches and trims the app's topics.
+    output, input: the producer, and the group's consumer.
     """
 
     app: str

@@ -2,6 +2,9 @@
 
 It sizes the batches (`Pace`), lets the `Watchdog` look between two calls, decides when results may open
 a transaction before the commit, and goes on with the tasks whose async calls have ended.
+
+A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
+A *joint mark* is one mark that stands for several writers.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """Restricts what a worker reads and writes, by its app version's role in a rebuild or a recompute.
 
+A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
+That moment is the *switch*. A *recompute* deletes an app's state after its code or files have changed,
+and processes the input again. A *session* is one membership of the worker in its app's group.
+
 A version being built reads no further than the live version has committed, and writes only to its
 internal topics. At handover both stop at the same offsets: later messages are held back here, and
 the offset commits report when all earlier ones are processed.

@@ -74,7 +74,7 @@ RESTART_PAUSE_S: Final = 1.0
 
 
 class Worker(ServedWorker):
-    """Runs an app against a cluster; see the module."""
+    """One member of an app's group, which runs its part of the tasks until it is stopped."""
 
     def __init__(
         self,

@@ -1,4 +1,7 @@
-"""A read-only view of a worker's pending work, from which `pacing` decides when to poll and commit."""
+"""A read-only view of a worker's pending work, from which `pacing` decides when to poll and commit.
+
+A *job* is long work, such as a migration, that a worker does beside its input.
+"""
 
 from __future__ import annotations
 

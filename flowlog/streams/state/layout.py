@@ -1,6 +1,8 @@
 """Describes a state store's kinds of rows: their key ranges, owning record keys and expiry.
 
 Repartitioning, erasure, migration and restore know a store only by this declaration.
+
+An *erasure* is the removal of one key's data by `flowlog app forget`.
 """
 
 from __future__ import annotations

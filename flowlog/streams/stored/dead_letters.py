@@ -2,6 +2,9 @@
 
 Commands append requests to the log. A task appends the outcome of a replay in the transaction that
 holds its effects. Everyone derives the same state from that order; see docs/decisions/0061-replays.md.
+
+A *backfill* fills a new table or sink from data that the app has already processed. A *dead letter* is
+a failed record that is kept in a topic. A *replay* gives it to its step again.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Decides which stores a task must scan after a code change, for migrations and backfills.
 
 Such a scan is a *walk*. They follow from the task's last commit and the new code. It is pure.
+
+A *backfill* fills a new table or sink from data that the app has already processed.
 """
 
 from __future__ import annotations

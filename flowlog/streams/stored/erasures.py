@@ -9,6 +9,8 @@ That topic is the app's *erasure log*. Erasing a key has four phases:
 
 Records below the cut are old, and stay out of the tables whenever they are read. The others are new.
 Rationale: docs/decisions/0122-erasure.md.
+
+A *letter* is a dead letter: a failed record that is kept in a topic, so that it can be replayed.
 """
 
 from __future__ import annotations

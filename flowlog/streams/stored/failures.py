@@ -5,6 +5,9 @@ Its records have the headers of dead letters. That of a skipped record has only 
 Before a switch, the command adds copies of letters with `switch`: to the new version those that it
 releases afterwards, and to the old version those that are open, for a rollback.
 See docs/decisions/0012-rebuilding.md.
+
+A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
+That moment is the *switch*.
 """
 
 from __future__ import annotations

@@ -4,6 +4,11 @@ It holds stream time, the task's tables, the id of the app's definition, and the
 worker's identity is used to route queries, place standbys, and end its open transaction if it dies. The
 format is JSON, because tools display it. From `BLOCK_FORMAT` on, JSON that is too long for Kafka's default
 limit is compressed, as `{"flowlog":6,"zip":"..."}`.
+
+A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table. A *routed topic*
+carries an input's records to the tasks that have their keys after `flowlog app repartition`, and the
+*placement* says how the state is partitioned then. A *joint mark* is one record that reports the event
+time of several tasks.
 """
 
 from __future__ import annotations
@@ -104,7 +109,9 @@ class DueResults(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OpenCalls(msgspec.Struct, frozen=True, array_like=True):
-    """Where the rows are that an async step has stored; see `stored.open_calls`.
+    """Tells a task's next owner where to find the records and results that wait in an async step.
+
+    They are stored as rows of a topic; see `stored.open_calls`.
 
     topic, commit_number: one of the task's inputs, and its commit before the first row. The keys have both.
     start_offset: no row lies before it.
@@ -123,21 +130,28 @@ class OpenCalls(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StepEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The time that a step has got at the end of the input, and how often it was moved; see `jobs.ending`."""
+    """Records that a step's time was moved ahead at the end of the input, to close windows and fire timers.
+
+    It has that time, and how often it was moved; see `jobs.ending`.
+    """
 
     time_ms: int
     count: int
 
 
 class HeldTime(msgspec.Struct, frozen=True, array_like=True):
-    """A stream time at which the steps from `rank` on are held; see `jobs.backlog`."""
+    """The stream time at which steps wait while a worker reads its first files, so that no row is late.
+
+    rank: steps go on in the order in which records flow, and those from this place on still wait.
+        See `jobs.backlog`.
+    """
 
     time_ms: int
     rank: int = 0
 
 
 class ResyncStep(IntEnum):
-    """The phases of a task's resync, in order."""
+    """The phases, in order, of a *resync*, in which a task writes a table's rows to its outputs again."""
 
     DELETING = 0
     WRITING = 1
@@ -145,7 +159,10 @@ class ResyncStep(IntEnum):
 
 
 class ResyncProgress(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """The last `Resync` that a task has begun. Its step goes on at the key `head`."""
+    """How far a task has come in the last resync that it has begun, so that its next owner can go on.
+
+    `number` names the `Resync` request. The phase `step` goes on at the key `head`.
+    """
 
     number: int = 0
     step: ResyncStep = ResyncStep.DONE
@@ -156,7 +173,10 @@ NO_RESYNC: Final = ResyncProgress()
 
 
 class LayoutUse(IntEnum):
-    """What a commit says about the rows of `LAYOUT_FORMAT`; see `jobs.layouts`."""
+    """Whether a task can read, or has stored, the more compact rows of joins and windows.
+
+    These are the rows of `LAYOUT_FORMAT`, which earlier releases cannot read; see `jobs.layouts`.
+    """
 
     UNKNOWN = 0
     READABLE = 1

@@ -1,8 +1,10 @@
 """How far a sink has come, as its target and its consumer group store it.
 
+A sink's *target* is the table, file or other system that it writes to.
+
 A target stores one number for each partition, its *position*: an offset of the sink's topic, plus
-`GENERATION_SIZE` for each resync or replay. So a position never goes back, even when the offset does.
-See docs/decisions/0055-connectors.md.
+`GENERATION_SIZE` for each `flowlog sink resync` or replay of dead letters. So a position never goes
+back, even when the offset does. See docs/decisions/0055-connectors.md.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A task commits the same position with each of its topics. They differ after a change of the app: two
 tasks have become one, or a topic is read again that the versions in between did not read.
+
+A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The log is the topic `APP.versions`, which exists once an app has had more than one version. A
 writer numbers its entry one above the last entry it read. Only the first entry with each number
 counts, so one of several concurrent writers wins and all readers agree on which.
+
+In a *handover*, both versions stop at the same offsets. At the *switch*, the next one becomes live. A
+*placement* says how the app's state is partitioned, and changes with `flowlog app repartition`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """A *segment*: consecutive stateless steps of an app, compiled into one generated function.
 
 It runs between two places where rows are buffered, such as an input topic and a table.
+
+A *stage* is a step that buffers rows, such as a table, a join or an async step.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""What an app compiles to: sub-topologies, each with the topics, steps, stores of its tasks."""
+"""What an app compiles to: sub-topologies, each with the topics, steps, stores of its tasks.
+
+A *placement* says how the app's state is partitioned, and changes with `flowlog app repartition`. A
+*mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
+"""
 
 from __future__ import annotations
 

@@ -53,7 +53,7 @@ class Rows:
 
     That work waits for the next step that is needed anyway, so that it costs no step of its own.
 
-    form: the step emits the records of a stream, is a table, or emits the algebra's changes.
+    form: the step emits the records of a stream, is a table, or emits additions and retractions of rows.
     inputs: how expressions read its values. With several, a value is a tuple with one for each.
     values: the columns of the plan that the inputs lack, as expressions over the inputs.
     conditions: over the inputs.

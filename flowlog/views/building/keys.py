@@ -3,7 +3,9 @@
 no value                      "all"
 one value                     that value; NULL is the text \\N
 several values                a tuple, which sinks keep as JSON in one column if it may hold NULL
-none that identifies a row    a digest of the algebra's identity, as text
+none that identifies a row    a digest of the row's identity, as text
+
+A row's *identity* is the bytes by which its addition and its later retraction name it.
 """
 
 from __future__ import annotations

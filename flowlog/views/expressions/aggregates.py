@@ -2,6 +2,8 @@
 
 The same plan serves a stream and changing rows. Decimals and squares are summed as integers, so that
 taking a row back leaves nothing behind.
+
+*Changing rows* are the additions and retractions of rows that steps exchange, as in SQL views.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ These are quantiles, `mode`, `string_agg`, `list`, and sums of distinct values.
 
 A fold keeps each distinct value with its count, and computes the result from all of them when one changes.
 A quantile of changing rows reads only the values beside it.
+
+*Changing rows* are the additions and retractions of rows that steps exchange, as in SQL views.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 One fold has the groups of all sets: each row reaches it once for each set, with that set's number. The empty
 set is a total of its own, because it has a row for no input too.
+
+A *total* is an aggregate without GROUP BY.
 """
 
 from __future__ import annotations

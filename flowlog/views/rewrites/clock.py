@@ -1,4 +1,7 @@
-"""Moves an SQL view's expressions with `now()` into `Clocked` plan nodes, which keep them current."""
+"""Moves an SQL view's expressions with `now()` into `Clocked` plan nodes, which keep them current.
+
+An *erasure* is the removal of one key's data by `flowlog app forget`.
+"""
 
 from __future__ import annotations
 

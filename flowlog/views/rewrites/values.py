@@ -1,6 +1,8 @@
 """Turns a join with VALUES into expressions over the other side, because no step emits rows by itself.
 
 Where its own rows must show, the other side is a total of one of the view's sources, which always has its row.
+
+A *total* is an aggregate without GROUP BY.
 """
 
 from __future__ import annotations

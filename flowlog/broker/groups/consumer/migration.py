@@ -2,6 +2,8 @@
 
 Its members keep their assignments and the classic protocol: `classic_members` serves them.
 Source: `convertToConsumerGroup` and `ConsumerGroup.fromClassicGroup` in apache/kafka.
+
+A *draft* is a group's next state while it is being decided, with the records that produce it.
 """
 
 from __future__ import annotations

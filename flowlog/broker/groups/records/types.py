@@ -1,4 +1,7 @@
-"""The record types of `__consumer_offsets`, independent of their encoding."""
+"""The record types of `__consumer_offsets`, independent of their encoding.
+
+A *shard* is a coordinator's state for one partition of its internal topic.
+"""
 
 from __future__ import annotations
 

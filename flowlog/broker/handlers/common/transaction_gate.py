@@ -1,7 +1,7 @@
 """Decides which of a produce request's transactional batches may be appended (KIP-890).
 
 A batch that continues a transaction open in its partition needs no check. The first batch is
-verified with the transaction coordinator, through the `TransactionGate` port.
+verified with the transaction coordinator, through the `TransactionGate` interface.
 """
 
 from __future__ import annotations

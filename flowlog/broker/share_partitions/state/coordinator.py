@@ -1,6 +1,9 @@
-"""`ShareStateCoordinator`: the shell around the states of share partitions, a `SharePersister`.
+"""`ShareStateCoordinator`: stores and serves the delivery states of share partitions.
 
-Its shards are those of `__share_group_state`, which is created on first use.
+This `SharePersister` does the I/O for pure state machines, the *shards*. There is one for each partition
+of `__share_group_state`, which is created on first use.
+
+A *share partition* is one partition of a topic as one share group sees it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The set-aside batches that a `read_committed` consumer would have got."""
+"""The set-aside batches that a `read_committed` consumer would have got.
+
+Records are *set aside*, and not deleted, if the leader's log lacks them and they may be the last copy.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@
 
 Both contain `.log` files, `partition.metadata` and the note `aside.properties`. The state is in the
 name, because a rename works on a full disk. Without a note, the batches say what is there.
+
+Records are *set aside*, and not deleted, if the leader's log lacks them and they may be the last copy.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A whole log is renamed. Of a tail, the first segment's part is copied and the other segments get
 hard links, in a folder that the next start removes unless it was finished. The log is truncated
 only afterwards, so a crash leaves the records in the log, or set aside, or both.
+
+Records are *set aside*, and not deleted, if the leader's log lacks them and they may be the last copy.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Log compaction: keep each key's last value. Pure plans, a copy over the file port, a safe swap."""
+"""Log compaction: keep each key's last value. Pure plans, a copy of the kept records, a safe swap."""

@@ -1,6 +1,6 @@
 """Log compaction. One cleaning of one log: read the dirty range for the last offset of each key, then copy.
 
-Runs outside the broker's event loop, over the file port alone. Between two groups of segments the
+Runs outside the broker's event loop, with only a `FileSystem`. Between two groups of segments the
 broker swaps the finished one in, so no more than one group lies on the disk twice.
 """
 

@@ -1,4 +1,7 @@
-"""Log compaction. A cleaning job for one log and its results: plain data, sent as JSON lines."""
+"""Log compaction. A cleaning job for one log and its results: plain data, sent as JSON lines.
+
+A segment is *sealed* once a newer one takes the appends.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """Log compaction: decides which part of a log to clean, if it is worth it, and builds the job.
 
+A segment is *sealed* once a newer one takes the appends.
+
 Source: LogCleanerManager.cleanableOffsets and LogToClean in apache/kafka.
 """
 

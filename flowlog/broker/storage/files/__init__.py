@@ -1,1 +1,1 @@
-"""Storage's access to files: the file port, the pool of descriptors, names and text formats."""
+"""Storage's access to files: the `FileSystem` interface, the pool of descriptors, names and text formats."""

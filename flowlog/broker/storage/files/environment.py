@@ -1,4 +1,7 @@
-"""The shared resources of a data directory's logs: files, descriptors, loaded indexes, and its health."""
+"""The shared resources of a data directory's logs: files, descriptors, loaded indexes, and its health.
+
+A segment is *sealed* once a newer one takes the appends.
+"""
 
 from __future__ import annotations
 

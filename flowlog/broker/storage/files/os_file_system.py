@@ -1,4 +1,4 @@
-"""The file port on the operating system's files."""
+"""Implements storage's `FileSystem` interface on the operating system's files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Feeds the columns of a CSV file to `TypeFinder`, and words its doubts."""
+"""Feeds the columns of a CSV file to `TypeFinder`, and words its doubts.
+
+A *block* is a run of consecutive rows that are read together.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ Most cells are spelled as JSON spells them, and are copied. `TextReader` reads e
 
 The typed readers of Arrow and DuckDB are not used. They are extras, so a file would load
 differently without them, and they read `9.50` as a float, which loses its digits.
+
+A *block* is a run of consecutive rows that are read together.
 """
 
 from __future__ import annotations

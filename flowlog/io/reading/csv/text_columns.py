@@ -2,6 +2,8 @@
 
 `TextColumn` is plain Python. `text_columns_arrow` has a faster subclass, which gives the same results.
 Neither knows what a cell means.
+
+A *block* is a run of consecutive rows that are read together.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""`TextColumn` on Arrow's arrays, and Arrow's CSV reader for blocks that need no judgement."""
+"""`TextColumn` on Arrow's arrays, and Arrow's CSV reader for blocks that need no judgement.
+
+A *block* is a run of consecutive rows that are read together.
+"""
 
 from __future__ import annotations
 

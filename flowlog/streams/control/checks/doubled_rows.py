@@ -3,6 +3,9 @@
 A sink's id names its topic. On another cluster or data folder, the sink therefore finds no offsets in
 its target, and begins at the start. `flowlog dev` and `flowlog run` may replace the earlier rows: their
 sinks then open drafts, in which the guard finds none.
+
+A sink's *target* is the table, file or other system that it writes to. A *draft* takes a sink's writes
+under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations

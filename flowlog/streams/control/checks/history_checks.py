@@ -1,4 +1,8 @@
-"""A starting worker's checks of sources with `history=True`, and of sinks with `backfill=True`."""
+"""A starting worker's checks of sources with `history=True`, and of sinks with `backfill=True`.
+
+A *history* is the old records, in any order, that a source with `history=True` begins with. A
+*backfill* fills a new table or sink from data that the app has already processed.
+"""
 
 from __future__ import annotations
 

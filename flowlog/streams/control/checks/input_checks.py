@@ -1,4 +1,7 @@
-"""Refuses to compute new state from a topic whose old records are deleted, or in the wrong partitions."""
+"""Refuses to compute new state from a topic whose old records are deleted, or in the wrong partitions.
+
+A *history* is the old records, in any order, that a source with `history=True` begins with.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Compares an app's offsets with its topics: would records be skipped, or count twice?
 
 These checks ask the cluster. `start_checks` has those that need only the inventory.
+
+The *inventory* is what the app has on its cluster: its commits and its topics.
 """
 
 from __future__ import annotations

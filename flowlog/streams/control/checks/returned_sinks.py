@@ -1,9 +1,12 @@
 """Finds the sinks and output topics of tables that come back after the app has run without them.
 
 Such a sink has missed updates and deletes. Only its target knows which rows it has, so the target must
-be written anew. A worker does not empty a target unasked, so it refuses the sink until a resync.
-A sink that has written nothing has no wrong rows, so it starts. If it had been there since its table
-began, the tasks write all rows to it. Otherwise it gets a warning, as a new sink does.
+be written anew. A worker does not empty a target unasked, so it refuses the sink until
+`flowlog sink resync`. A sink that has written nothing has no wrong rows, so it starts. If it had been
+there since its table began, the tasks write all rows to it. Otherwise it gets a warning, as a new sink
+does.
+
+A sink's *target* is the table, file or other system that it writes to.
 """
 
 from __future__ import annotations

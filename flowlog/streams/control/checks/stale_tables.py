@@ -3,6 +3,8 @@
 A start check sees a change only until the new code commits. So each entry of the definition log takes
 over the stale tables of the entry before it, and adds those of the change. A rebuild and a reset begin
 another log.
+
+The *definition log* is a topic that records what the stored state depends on in the app's code.
 """
 
 from __future__ import annotations

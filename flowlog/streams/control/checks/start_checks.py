@@ -2,6 +2,8 @@
 
 Without these checks, a worker would silently orphan state, misread it or run without it. They need only
 the `Inventory`, and `change_plan` turns their findings into a plan.
+
+The *inventory* is what the app has on its cluster: its commits and its topics.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""What new code does with stored rows, and whether it can read the app's history. All of it is pure."""
+"""What new code does with stored rows, and whether it can read the app's old records. All of it is pure.
+
+A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The commands that change an app; `driver` has their shape. Each may die at any step, and be run again."""
+"""The commands that change an app; `driver` runs them. Each may die at any step, and be run again."""

@@ -1,4 +1,4 @@
-"""The shape of a command that changes an app, and the function that runs it."""
+"""Runs a command that changes an app: takes its plan, asks the user, and only then applies it."""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 A reset has several steps, and any of them may fail. The topic `APP.flowlog-reset` exists from the first
 to the last, and no worker starts meanwhile. Nor does another reset; see `reset_lock`.
+
+A *placement* says how the app's state is partitioned, and changes with `flowlog app repartition`. The
+*inventory* is what the app has on its cluster: its commits and its topics.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Repairs a sink: writes its target anew, or lets it go on after a gap.
+"""`flowlog sink resync` repairs a sink: it writes its target anew, or lets it go on after a gap.
+
+A sink's *target* is the table, file or other system that it writes to. A target's *position* is an
+offset plus a *generation*, which grows with each repair or replay of the sink.
 
 The command moves the target's positions to a new generation, and the workers write the rows. A worker
 that is writing meanwhile finds another position in the target, and starts again from there.

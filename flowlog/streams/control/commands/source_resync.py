@@ -1,6 +1,8 @@
-"""Asks the worker that reads a source for a new snapshot, and waits for it.
+"""`flowlog source resync`: asks the worker that reads a source for a new snapshot, and waits for it.
 
 The command only appends a request to the connector log. `runtime/connectors/resnapshot` does the work.
+
+The *connector log* is the topic that records rare events of the app's sources and sinks.
 """
 
 from __future__ import annotations

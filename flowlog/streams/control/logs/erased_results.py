@@ -3,6 +3,8 @@
 Tasks write no such results after an erasure, but the topic keeps the earlier ones.
 
 Trimming the topic would take the results of other keys too, which a restored target needs.
+
+An *erasure* is the removal of one key's data by `flowlog app forget`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Reads and writes the *erasure log*, the topic with the requests of `flowlog app forget`.
 
 All versions of the app share it. `stored.erasures` describes the entries.
+
+A request's *cut* is the offsets that divide the key's old records from its new ones.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """The topic in which `flowlog app repartition` records its progress and the new partitioning.
 
 It exists from the first repartitioning on, for all versions of the app.
+
+A *placement* says how many partitions the app's state has, and how each input reaches them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Asks the tasks of an app to write a table's rows to its outputs again, and waits for them.
+"""Asks an app's tasks to write a table's rows to its outputs again (a *resync*), and waits for them.
 
     requests = request_resyncs(admin, app, [Resync("spent", topics)], request_id)   all rows
     requests = request_resyncs(admin, app, plan_corrections(new, old), request_id)  what differs

@@ -1,6 +1,8 @@
 """The control log in which an app publishes the types of its topics, for SQL, exports and the console.
 
 Workers never depend on it, so a failure to write it is a warning.
+
+A *control log* is a topic of one partition through which workers and commands agree.
 """
 
 from __future__ import annotations

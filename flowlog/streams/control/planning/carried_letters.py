@@ -1,5 +1,7 @@
 """Decides which dead letters (failed records) still need a replay after a rebuild or a reset. Pure.
 
+A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
+
 See docs/decisions/0012-rebuilding.md.
 """
 

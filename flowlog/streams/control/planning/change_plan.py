@@ -2,6 +2,8 @@
 
 It is pure. `start_checks` finds what differs; this module chooses the cheapest safe remedy, and says what
 becomes of each table, step and sink. Workers and commands take their words from here.
+
+A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
 """
 
 from __future__ import annotations

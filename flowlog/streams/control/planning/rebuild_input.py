@@ -1,4 +1,7 @@
-"""Which input a rebuild has to read, and whether that input is still there."""
+"""Which input a rebuild has to read, and whether that input is still there.
+
+A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Decides whether a new version of an app can be built beside the live one. Pure."""
+"""Decides whether a new version of an app can be built beside the live one. Pure.
+
+A *letter* is a dead letter: a failed record that is kept in a topic, so that it can be replayed. The
+*inventory* is what the app has on its cluster: its commits and its topics.
+"""
 
 from __future__ import annotations
 

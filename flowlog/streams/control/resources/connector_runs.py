@@ -1,4 +1,7 @@
-"""Lets a command open a source or sink connector without a worker: gives it its context and positions."""
+"""Lets a command open a source or sink connector without a worker: gives it its context and positions.
+
+A source's *positions* are named values that say how far it has read the other system.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What a check finds when it compares new code with an app's stored state. See `change_plan`."""
+"""What a check finds when it compares new code with an app's stored state. See `change_plan`.
+
+A table is *stale* if its rows may differ from those that a fresh run of the current code would give.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 With the app's code, the inventory is exact. Without it, tables and topics come from the commit
 metadata, and other topics are recognized by name.
+
+A table is *stale* if its rows may differ from those that a fresh run of the current code would give.
+The *definition log* is a topic that records what the stored state depends on in the app's code.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Reads an app's dead letters from a cluster, and appends requests to its replay log."""
+"""Reads an app's dead letters from a cluster, and appends requests to its replay log.
+
+A *dead letter* is a failed record that is kept in a topic. A *replay* gives it to its step again.
+"""
 
 from __future__ import annotations
 

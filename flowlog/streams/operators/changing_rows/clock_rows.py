@@ -12,6 +12,8 @@ It stores what it has emitted, so a retraction needs no clock, and a task may st
 
 The clock may be wrong. If it goes back, the rows that were computed for a later time are visited again. For
 that, a row that will never be shown again is kept until the clock has run on for `KEPT_MS` or more.
+
+A row's *identity* is the bytes by which its addition and its later retraction name it.
 """
 
 from __future__ import annotations

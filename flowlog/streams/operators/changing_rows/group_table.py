@@ -7,6 +7,8 @@ A second store has these lists in `sorted_rows` for a group:
     "#"                     one entry, whose count is the group's number of rows
     "!"                     the identities of the rows that could not be added, and so are not subtracted
     "=" | column … | 0      the values of a `SortedColumn`, unless it has a `SplitList`
+
+A row's *identity* is the bytes by which its addition and its later retraction name it.
 """
 
 from __future__ import annotations

@@ -12,6 +12,8 @@ Where a sweep has to begin or to go on, it has a *mark*. Its count is how many r
 Marks reach the store only if the sweeps are too long for one commit, and so are `due`:
 
     0xFFFFFFFF | length of the key, uint32 | key … | "f" or "b" | name in that list …
+
+A row's *identity* is the bytes by which its addition and its later retraction name it.
 """
 
 from __future__ import annotations

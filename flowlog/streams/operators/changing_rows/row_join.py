@@ -16,6 +16,9 @@ Changes are netted until the commit, and then applied one after the other. If th
 the rest is `due`, and waits in the store with the place where it goes on:
 
     0xFFFFFFFF | length of the key, uint32 | key … | number, uint64  ->  a `_Work`
+
+An *erasure* is the removal of one key's data by `flowlog app forget`. A row's *identity* is the bytes
+by which its addition and its later retraction name it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Incremental top N: keeps each key's rows sorted, and emits the changes of the first N at each commit.
 
 A key has one list in `sorted_rows`. An entry's name is the row's sort values and then its identity.
+
+A row's *identity* is the bytes by which its addition and its later retraction name it.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ A row that is computed from several others may be only passing; see `runtime/job
 list in `sorted_rows`, whose entries have a `Failure` as their row:
 
     msgpack: [step, key with its windows, identity]
+
+A row's *identity* is the bytes by which its addition and its later retraction name it.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@
     a secret's record:   era as text | ":" | the aggregate's key  ->  32 bytes, or none once destroyed
 
 The era is the number of the key's last erasure, or 0. Events and outcomes have it in the header `ERA`.
+
+An *erasure* is the removal of one key's data by `flowlog app forget`.
 """
 
 from __future__ import annotations

@@ -12,6 +12,8 @@ sides are buffered until nothing can join them any more.
   and the other side's rows are late only by `JoinTime`.
 
 `join_buffer` says how the rows are stored.
+
+A *pack* is one stored row that holds the records of several keys.
 """
 
 from __future__ import annotations

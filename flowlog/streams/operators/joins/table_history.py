@@ -34,7 +34,7 @@ _replaced_ms = itemgetter(0)
 
 
 class TableHistory(Operator):
-    """One partition of a table's history."""
+    """Keeps the replaced rows of one partition of a table."""
 
     def __init__(
         self,

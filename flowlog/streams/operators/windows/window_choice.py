@@ -1,4 +1,7 @@
-"""Chooses the class that runs a windowed aggregation, by its kind of window and its reducer (fold)."""
+"""Chooses the class that runs a windowed aggregation, by its kind of window and its reducer (fold).
+
+A *pane* is a key's partial aggregate for a slice of time that overlapping windows share.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@ The loop also holds the app's resources, and waits for the plain functions that 
 Each step has `concurrency` places, shared by the worker's tasks in turn. A call starts as soon as a
 place is free and the calls before it in its lane have ended. The task thread hands calls in and reads
 `Call.is_done`; it never waits here, except before it gives up tasks.
+
+A *lane* is a sequence of calls that must run one after the other, such as those of one key.
 """
 
 from __future__ import annotations

@@ -2,9 +2,10 @@
 
 They are in a compacted topic with one record for each name. A stored format.
 
-The key is the name, the value is JSON, and the header `topic-id` is the id of the source's topic.
-The empty key is for claims. The first claim of a source whose backlog is awaited comes with the
-position `BACKLOG_POSITION`, which is deleted when the backlog is committed.
+The key is the name, the value is JSON, and the header `topic-id` is the id of the source's topic. The
+empty key is for *claims*: records that a new reader writes, to know how far it has to read the topic.
+The first claim of a source whose backlog is awaited comes with the position `BACKLOG_POSITION`, which
+is deleted when the backlog is committed.
 """
 
 from __future__ import annotations

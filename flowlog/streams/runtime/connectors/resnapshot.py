@@ -1,10 +1,12 @@
 """Carries out `flowlog source resync`: a new snapshot, then deletes for the keys that it lacked.
 
 Its progress is among the source's positions, so it commits with the records. A key has vanished if its
-last record lacks the snapshot's mark.
+last record lacks the header that marks the snapshot's records.
 
 Deleting all keys first would empty the tables for a while, and a command that wrote the deletes
 itself could overtake a new row.
+
+A source's *positions* are named values that say how far it has read the other system.
 """
 
 from __future__ import annotations

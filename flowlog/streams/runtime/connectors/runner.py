@@ -1,4 +1,7 @@
-"""Runs each connector in the background, and starts it again after errors that may pass."""
+"""Runs each connector in the background, and starts it again after errors that may pass.
+
+A *session* is one membership of the worker in its app's group.
+"""
 
 from __future__ import annotations
 

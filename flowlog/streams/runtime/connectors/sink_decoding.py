@@ -1,4 +1,7 @@
-"""Makes a sink's rows from the messages of its topic."""
+"""Makes a sink's rows from the messages of its topic.
+
+An *erasure* is the removal of one key's data by `flowlog app forget`.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,9 @@
     3. The replay log gets the outcomes.
 
 So after a kill, or a restore of the target, the target's generation tells whether it has the rows.
+
+A target's *position* is an offset plus a *generation*, which grows with each repair or replay of the
+sink. The *connector log* is the topic that records rare events of the app's sources and sinks.
 """
 
 from __future__ import annotations

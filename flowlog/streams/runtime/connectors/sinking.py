@@ -1,6 +1,9 @@
 """Runs a sink connector: writes a topic's committed records in batches to an external system.
 
 Reading goes on from the offsets in that system, the *target*, or in the cluster if it keeps none.
+
+A *turn* is the time for which this worker runs the connector. A *resync* is the repair of the target by
+`flowlog sink resync`.
 """
 
 from __future__ import annotations

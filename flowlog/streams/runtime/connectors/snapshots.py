@@ -3,6 +3,8 @@
 At its first start, a task reads all that a table's topic has before it joins any record. So the rows
 must be there by then. A computed table, as of `to_table`, instead gets its rows in the order of time.
 So the sources of the records that are joined with it wait too: their records then get later times.
+
+A source's *positions* are named values that say how far it has read the other system.
 """
 
 from __future__ import annotations

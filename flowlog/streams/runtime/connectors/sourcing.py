@@ -1,4 +1,8 @@
-"""Runs a source: its records, its dead letters and its positions commit in one transaction."""
+"""Runs a source: its records, its dead letters and its positions commit in one transaction.
+
+A source's *positions* are named values that say how far it has read the other system. A *resync* is a
+new snapshot that `flowlog source resync` asks for.
+"""
 
 from __future__ import annotations
 

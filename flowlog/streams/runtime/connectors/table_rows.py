@@ -1,4 +1,7 @@
-"""Keeps a table's sink from writing rows that its code would misread, or that were erased."""
+"""Keeps a table's sink from writing rows that its code would misread, or that were erased.
+
+An *erasure* is the removal of one key's data by `flowlog app forget`.
+"""
 
 from __future__ import annotations
 

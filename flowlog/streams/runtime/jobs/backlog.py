@@ -9,6 +9,10 @@ After a recompute with `KeptResults`, the worker first reads only as far as it h
 brings the steps behind those results to the time that they had. Its next session does the rest.
 
 It needs a worker that runs all tasks, as under `flowlog dev` and `flowlog run`.
+
+A *recompute* deletes an app's state after its code or files have changed, and processes the input
+again. A *job* is long work that a worker does beside its input, and its *share* is its state in one
+task.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Lets a long-running job wait until the tasks of all workers have committed the same phase of it."""
+"""Lets a long-running job wait until the tasks of all workers have committed the same phase of it.
+
+A *session* is one membership of the worker in its app's group.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,11 @@ result is the same in any order. The stores say what is left to do.
 
 At a rebuild's switch, both versions must show the same moment, or later steps would miss or repeat changes.
 So each task of the live version stops its clock and commits that time, and then all go to the latest of these.
+
+A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
+That moment is the *switch*. A *job* is long work that a worker does beside its input, and its *share*
+is its state in one task. A share may *hold* (pause) the task's input, time or queries, or its handover
+to a new version of the app.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A step emits the first of them at once; see `Operator.due`. Until it has emitted the rest, its task takes no
 input and its time stands still, also for the later steps and tasks, so the results are the same as if all had
 come at once. Each commit says how far the step is.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
+share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations

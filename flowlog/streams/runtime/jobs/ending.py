@@ -6,6 +6,8 @@ Stream time does not move, so no `ttl` or retention ends early, and no result is
 move either.
 
 It needs a worker that runs all tasks, and nobody may write input any more.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations

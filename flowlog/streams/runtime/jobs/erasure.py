@@ -1,6 +1,10 @@
 """The worker's part of `flowlog app forget`, which erases a key from an app's state.
 
 It takes the tasks through the phases that `stored.erasures` lists.
+
+A request's *cut* is the offsets that divide the key's old records from its new ones. A *job* is long
+work that a worker does beside its input, and its *share* is its state in one task. A share may *hold*
+(pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations

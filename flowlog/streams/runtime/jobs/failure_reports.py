@@ -1,9 +1,12 @@
 """Reports the rows that an SQL view still cannot compute once the app has caught up with their cause.
 
-A sale may meet its shop's total before that includes it, and so have a share of 1900 %. Such a row is left
+A sale may meet its shop's total before that includes it, and so seem to be 1900 % of it. Such a row is left
 out, and its failure is committed to a store, where the row's retraction cancels it. Meanwhile the job waits
 as `caught_up` does: in rounds, until the commits have passed the ends of the topics that lead to the task.
 A failure that is older than the wait was not passing. It is deleted in the transaction that reports it.
+
+An *erasure* is the removal of one key's data by `flowlog app forget`. A *job* is long work that a
+worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations

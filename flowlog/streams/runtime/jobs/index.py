@@ -1,4 +1,7 @@
-"""Builds the new indexes of a task's tables from their stored rows, while the task goes on."""
+"""Builds the new indexes of a task's tables from their stored rows, while the task goes on.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
+"""
 
 from __future__ import annotations
 

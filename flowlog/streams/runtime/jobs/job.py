@@ -3,6 +3,9 @@
 A job has a `Share` in each task. The share holds the task's input, time or queries back, and adds the job's
 progress to the task's commits, so the job goes on wherever the task starts next. In each pass the `Scheduler`
 polls the job before the tasks take input, and lets it take a bounded step afterwards.
+
+A *recompute* deletes an app's state after its code or files have changed, and processes the input
+again. A *session* is one membership of the worker in its app's group.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ allowed. Among them are *panes*: slices of time whose partial aggregates overlap
 The earlier rows need no conversion: the steps read both layouts.
 With `OLD_LAYOUTS` set, joins and sessions convert the new rows back, some at each commit.
 Panes are given up before their task takes input, also if changed code cannot use them.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
+share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations

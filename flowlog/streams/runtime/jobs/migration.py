@@ -4,6 +4,9 @@ Such scans are called *walks*, and the task begins with them.
 
 Until they end, the task takes no input and its time stands still, so each row is read exactly once.
 Each batch is committed together with the walk's cursor.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
+share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A task stores nothing while another job holds it, or while versions change over. It waits for its calls
 then, so erasures, migrations, backfills and rebuilds never meet a waiting record.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
+share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ The requests are in the app's *replay log*, a topic that is read outside the con
 
 A task's earlier owner may have committed a replay that this worker has not read yet. So a task replays
 nothing until the log has been read to an end that was looked up after the task had started.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Runs a dead letter through the step that failed, and through the steps after it."""
+"""Runs a dead letter through the step that failed, and through the steps after it.
+
+A *segment* is a run of consecutive steps that is compiled into one generated function.
+"""
 
 from __future__ import annotations
 

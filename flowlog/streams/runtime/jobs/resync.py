@@ -1,8 +1,12 @@
-"""Writes a table's rows to its outputs again, as `control.logs.resync` asks. Input goes on between two batches.
+"""Writes a table's rows to its outputs again (a *resync*), as `control.logs.resync` asks.
+
+Input goes on between two batches.
 
 To correct its outputs, the task copies its part of the earlier table into a scratch store, deletes the
 rows that it does not have, and then writes those that differ. A key may belong to another task than
 before, so no task writes until all have committed their deletes.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations

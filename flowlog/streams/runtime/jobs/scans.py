@@ -22,7 +22,7 @@ CHUNK_ROWS: Final = 128
 
 
 class RowScan:
-    """A walk over the keys of a store, from a cursor on."""
+    """A resumable scan of the keys of a store, from a cursor on."""
 
     def __init__(
         self, store: Store, cursor: RowCursor, begin: bytes = b"", end: bytes | None = None

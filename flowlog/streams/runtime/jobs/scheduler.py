@@ -1,4 +1,7 @@
-"""Decides which job takes a step in which task. It knows no kind of job, and does no I/O."""
+"""Decides which job takes a step in which task. It knows no kind of job, and does no I/O.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
+"""
 
 from __future__ import annotations
 

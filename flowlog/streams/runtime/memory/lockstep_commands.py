@@ -1,4 +1,7 @@
-"""Runs the real rebuild, rollback and repartitioning for `app.test()`, on `LockstepWorker`s."""
+"""Runs the real rebuild, rollback and repartitioning for `app.test()`, on `LockstepWorker`s.
+
+A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
+"""
 
 from __future__ import annotations
 

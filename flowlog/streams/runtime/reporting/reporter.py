@@ -1,6 +1,8 @@
 """Makes a worker's activity report, for monitoring: its tasks, counts, times and errors.
 
 It runs in the thread that asks for the report. The task thread never waits for that.
+
+A *session* is one membership of the worker in its app's group.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ class StepCounts:
 class TaskCounts:
     """What one task has committed in this worker.
 
-    topics: how many records it has read of each. Those of repartition topics include marks.
+    topics: how many records it has read of each. Those of repartition topics include watermark records.
     steps: by name, those that have counted anything. A record that cannot be decoded, or has no
         value, counts under its topic's name.
     """

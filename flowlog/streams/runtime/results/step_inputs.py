@@ -1,4 +1,7 @@
-"""Keeps in a dead letter what its step had been given, so that a replay can begin at that step."""
+"""Keeps in a dead letter what its step had been given, so that a replay can begin at that step.
+
+A *dead letter* is a failed record that is kept in a topic. A *replay* gives it to its step again.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Runs a stateless step whose user function is called concurrently, in the worker's `CallPool`.
 
 A *stage* is a step of a task that buffers rows and emits results.
+
+A *lane* is a sequence of calls that must run one after the other, such as those of one key.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 They bypass the generated code, so they take only batches in which no record fails to decode or needs
 a closer look at its time. Any other batch goes the usual way, which also reports the errors.
+
+A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
+A *segment* is a run of consecutive steps that is compiled into one generated function. A *block* is a
+partial aggregate that crosses a repartition topic in place of many records.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Builds a task's operators, the objects that run its windows, joins and other steps with state.
 
 Each node of the app's graph gets its `StepContext`, and makes its own operator.
+
+A *stage* is a step that buffers rows, such as a table, a join or an async step.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """Starts the calls of async steps for messages that are still in a task's input buffer.
 
+A *call* is one run of a step's user function, beside the worker's loop. A *segment* is a run of
+consecutive steps that is compiled into one generated function. A *stage* is a step that buffers rows,
+such as a table, a join or an async step.
+
 The task takes a message only when its calls have ended. So stores, outputs and time never get ahead of
 the first unfinished record, the task can commit at any moment, and the pool stays full meanwhile.
 

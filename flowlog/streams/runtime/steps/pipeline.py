@@ -1,6 +1,7 @@
 """Runs one task's records through the app's steps.
 
-It connects the *stages*, the steps that buffer rows, with the generated code that runs between them.
+It connects the *stages*, the steps that buffer rows, with the *segments*, the generated code that runs
+between them.
 """
 
 from __future__ import annotations

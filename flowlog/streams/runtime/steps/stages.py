@@ -1,4 +1,7 @@
-"""Stages: the steps of a task that buffer rows (tables, joins, async steps) and emit results."""
+"""Stages: the steps of a task that buffer rows (tables, joins, async steps) and emit results.
+
+A *segment* is a run of consecutive steps that is compiled into one generated function.
+"""
 
 from __future__ import annotations
 

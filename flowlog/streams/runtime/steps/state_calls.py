@@ -7,6 +7,8 @@ itself gets a turn without a record. With a timer of key A at 12:05:
     the task reads   A at 12:00   B at 12:06         A at 12:07
     turns of A       its call ------------------->   the timer, unless it was cancelled   its call
     turns of B                    its call ---->
+
+A *stage* is a step that buffers rows, such as a table, a join or an async step.
 """
 
 from __future__ import annotations

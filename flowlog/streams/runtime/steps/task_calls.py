@@ -1,5 +1,8 @@
 """The async calls of one task, and what the task may do while they run.
 
+A *stage* is a step that buffers rows, such as a table, a join or an async step. A *call* is one run of
+a step's user function, beside the worker's loop.
+
 A step's records wait in its `CallQueue`, and the task goes on. A step without state that reads a topic
 leaves them in that topic instead (`LookAhead`), so that the topic's other readers get them afterwards.
 

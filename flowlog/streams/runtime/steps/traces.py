@@ -6,6 +6,8 @@ are children of it. What a table or another operator emits gets a span `emit STE
 the trace of its record, or of the last record of its key since the last commit.
 
 An update does not link to all its records, because their number has no bound.
+
+A *segment* is a run of consecutive steps that is compiled into one generated function.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """A task: one partition of one sub-topology. It owns its stores, its buffers and its progress.
 
-It knows nothing of Kafka: messages go in and rows for topics come out. The shell drives a commit in
-three steps: `flush` produces output and changelog rows, the shell commits them with the offsets,
+It knows nothing of Kafka: messages go in and rows for topics come out. The worker drives a commit in
+three steps: `flush` produces output and changelog rows, the worker commits them with the offsets,
 and `written` updates the stores. Until then the stores reflect the previous commit, so a task
 recreated from them can redo the work.
+
+A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
 """
 
 from __future__ import annotations

@@ -5,8 +5,10 @@ one task, with a repartition topic between them. Such a task must not wait for i
 
 - The marks that it writes into a loop follow the inputs upstream of that topic, not stream time.
 - A table does not wait for records that are in the loop. It keeps its earlier rows for them.
-- A join with a history releases its records by the time in those marks, so steps that wait for stream
+- A join with `history=` releases its records by the time in those marks, so steps that wait for stream
   time may follow it in the loop.
+
+A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
 """
 
 from __future__ import annotations

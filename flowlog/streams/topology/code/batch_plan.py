@@ -3,6 +3,8 @@
 It can if the records go only to one step on frames. It also can if they pass only simple filters
 and key functions (see `column_functions`), and end in repartition topics or in steps that have a
 `group_fold`.
+
+A *block* is a partial aggregate that crosses a repartition topic in place of many records.
 """
 
 from __future__ import annotations

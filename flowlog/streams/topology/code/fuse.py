@@ -8,6 +8,8 @@ through.
 
 Each kind of step without a store has its own lines here, so only this file asks for a step's class.
 All operators share theirs.
+
+A *block* is a partial aggregate that crosses a repartition topic in place of many records.
 """
 
 from __future__ import annotations

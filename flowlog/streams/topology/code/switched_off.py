@@ -1,4 +1,7 @@
-"""Generates an app's code without some of its steps. Its topics, tasks and stores stay the same."""
+"""Generates an app's code without some of its steps. Its topics, tasks and stores stay the same.
+
+A *segment* is a run of consecutive steps that is compiled into one generated function.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 **Boundary.** An app's `Definition` stores each fact as the text of its `form`. New code may add facts,
 but does not start if a stored text is gone. So a form must never be reworded.
+
+*Changing rows* are the additions and retractions of rows that steps exchange, as in SQL views.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A digest that differs without need costs a recompute, and one that misses an edit leaves old rows. So
 these go further than those of indexes: into objects, annotations and flowlog's own wrappers.
+
+A *recompute* deletes an app's state after its code or files have changed, and processes the input again.
 """
 
 from __future__ import annotations

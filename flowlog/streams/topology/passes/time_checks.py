@@ -1,4 +1,7 @@
-"""Compiler passes that refuse uses of `idle_close` and `history=True` that would break event time."""
+"""Compiler passes that refuse uses of `idle_close` and `history=True` that would break event time.
+
+A *history* is the old records, in any order, that a source with `history=True` begins with.
+"""
 
 from __future__ import annotations
 

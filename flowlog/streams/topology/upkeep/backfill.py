@@ -2,6 +2,8 @@
 
 A *target* is where that way ends in one task: the table, the repartition topic before it, or the
 sink's topic. It goes by its name.
+
+A *segment* is a run of consecutive steps that is compiled into one generated function.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Decides which stores a rebuild recomputes, and which steps have to run for that. Pure.
 
+A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
+
 The other stores are kept: the new version gets a copy of them. The other steps are switched off.
 """
 

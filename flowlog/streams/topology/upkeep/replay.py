@@ -1,4 +1,7 @@
-"""Generates the code that retries a dead letter (a failed record) from the step at which it failed."""
+"""Generates the code that retries a dead letter (a failed record) from the step at which it failed.
+
+A *segment* is a run of consecutive steps that is compiled into one generated function.
+"""
 
 from __future__ import annotations
 

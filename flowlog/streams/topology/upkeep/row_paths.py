@@ -1,6 +1,8 @@
 """Finds the downstream steps that get a table's stored rows again, as in a migration or a backfill.
 
 It also generates the code that carries the rows to just those steps.
+
+A *backfill* fills a new table or sink from data that the app has already processed.
 """
 
 from __future__ import annotations

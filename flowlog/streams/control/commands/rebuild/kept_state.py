@@ -1,4 +1,7 @@
-"""Copies the changelogs of the stores that a rebuild keeps, from the live version to the next one."""
+"""Copies the changelogs of the stores that a rebuild keeps, from the live version to the next one.
+
+A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
+"""
 
 from __future__ import annotations
 

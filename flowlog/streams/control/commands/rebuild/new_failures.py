@@ -1,4 +1,7 @@
-"""Finds the records that fail in a new version of an app, and did not fail in the live one."""
+"""Finds the records that fail in a new version of an app, and did not fail in the live one.
+
+A *letter* is a dead letter: a failed record that is kept in a topic, so that it can be replayed.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 The outputs are corrected, and later the replaced version is deleted.
 
 The switch's entry in the version log has all that this needs, so workers do it if the command has ended.
+
+The *version log* is the topic that says which version of the app is live. A *resync* has the tasks
+write a table's rows to its outputs again.
 """
 
 from __future__ import annotations

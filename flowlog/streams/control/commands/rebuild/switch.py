@@ -1,6 +1,8 @@
 """Makes a rebuilt version of an app live, while it and the old version stand at the same offsets.
 
 It runs the last checks, and makes the entry for the version log.
+
+The *version log* is the topic that says which version of the app is live.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""What a rebuild has done so far, as plain data for commands and the console. Nothing changes."""
+"""What a rebuild has done so far, as plain data for commands and the console. Nothing changes.
+
+A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces. A
+*pane* is a key's partial aggregate for a slice of time that overlapping windows share.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +68,7 @@ class DiffSample:
 class TableDiff:
     """How a table's rows differ between the versions.
 
-    `not_compared`: rows that were written after the cut, and whose history is compacted.
+    `not_compared`: rows that were written after the compared moment, and whose history is compacted.
 
     The panes that differ count there too, in place of their open windows.
     """

@@ -1,6 +1,8 @@
 """What `flowlog dev` and `flowlog run` remember of the code that computed an app's state. A stored format.
 
 It is a file in the data folder. Workers and commands neither read nor need it.
+
+A *recompute* deletes an app's state after its code or files have changed, and processes the input again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Finds how an app's input files have changed, and whether `flowlog dev` or `run` must recompute."""
+"""Finds how an app's input files have changed, and whether `flowlog dev` or `run` must recompute.
+
+A *recompute* deletes an app's state after its code or files have changed, and processes the input again.
+"""
 
 from __future__ import annotations
 

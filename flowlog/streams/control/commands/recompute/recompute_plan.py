@@ -1,4 +1,7 @@
-"""Decides whether edited code or changed files need a recompute, what that deletes, and what to ask first. Pure."""
+"""Decides whether edited code or changed files need a recompute, what that deletes, and what to ask first. Pure.
+
+A *recompute* deletes an app's state after its code or files have changed, and processes the input again.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@ has the data of several keys.
 
 It holds one batch at a time. Records are copied in their order, deletes included, so each key ends with
 its last value. The old partition gets a delete for each, which also cleans the local stores and standbys.
+
+A *pack* is one stored row that holds the records of several keys.
 """
 
 from __future__ import annotations

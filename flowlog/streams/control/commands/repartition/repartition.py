@@ -2,6 +2,8 @@
 
 It holds the reset's lock, whose entries keep the old partition counts for a second attempt. Each partition
 of a changelog is split in one transaction. A last one has the tasks' commits and the new placement.
+
+A *placement* says how many partitions the app's state has, and how each input reaches them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Decides whether an app's state can move to more partitions, and what moves. Pure."""
+"""Decides whether an app's state can move to more partitions, and what moves. Pure.
+
+A *placement* says how many partitions the app's state has, and how each input reaches them.
+"""
 
 from __future__ import annotations
 

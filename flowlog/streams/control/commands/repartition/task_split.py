@@ -2,6 +2,8 @@
 
 The new partition count is a multiple of the old one. So each new task has one parent, which had all of
 its keys, and goes on with that parent's stream time.
+
+A *routed* topic carries an input's records to the tasks that now have their keys.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ A node states facts about itself. The compiler and the runtime ask for these, an
 
 A new kind of step extends `OperatorNode`, or `StoreNode` if it has state. It overrides the facts in
 which it differs, and `build`. One with state also has to `declare_rows`.
+
+*Changing rows* are the additions and retractions of rows that steps exchange, as in SQL views. A *pane*
+is a key's partial aggregate for a slice of time that overlapping windows share. A *block* is a partial
+aggregate that crosses a repartition topic in place of many records.
 """
 
 from __future__ import annotations

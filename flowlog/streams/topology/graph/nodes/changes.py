@@ -1,6 +1,8 @@
 """The stateless graph nodes that process *changing rows*: additions and retractions of rows.
 
 SQL views and other derived tables are chains of such steps; see `api/row_steps.py`.
+
+A row's *identity* is the bytes by which its addition and its later retraction name it.
 """
 
 from __future__ import annotations

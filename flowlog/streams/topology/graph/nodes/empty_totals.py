@@ -1,5 +1,7 @@
 """Recognizes the row that a view's total has before its first input, and what steps make of it.
 
+A *total* is an aggregate without GROUP BY.
+
 A step that divides the total's sum by its count fails on that row. No input is to blame, and the app
 would stop before its first record. So the step goes on as if the total had no row yet. The steps
 within views have their own rule, in `views/rewrites/empty_totals.py`.

@@ -1,6 +1,8 @@
 """The properties by which a graph node describes its step to the compiler and the runtime.
 
 They are grouped by subject, such as time or keys. `Node` has an attribute for each group.
+
+*Changing rows* are the additions and retractions of rows that steps exchange, as in SQL views.
 """
 
 from __future__ import annotations

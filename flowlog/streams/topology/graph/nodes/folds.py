@@ -1,4 +1,7 @@
-"""The graph nodes of aggregations, which *fold* records or a table's rows into a state for each key."""
+"""The graph nodes of aggregations, which *fold* records or a table's rows into a state for each key.
+
+A *block* is a partial aggregate that crosses a repartition topic in place of many records.
+"""
 
 from __future__ import annotations
 

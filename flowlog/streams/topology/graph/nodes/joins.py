@@ -1,4 +1,4 @@
-"""The steps of joins. A lookup in a table is a `MapNode`, and `as_of` has the join with a history."""
+"""The steps of joins. A lookup in a table is a `MapNode`, and `as_of` has the join with `history=`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """The stateful graph nodes that process *changing rows*: additions and retractions of rows.
 
 They join, rank and aggregate rows, as in SQL views. `api/row_steps.py` says how they are chained.
+
+A row's *identity* is the bytes by which its addition and its later retraction name it.
 """
 
 from __future__ import annotations

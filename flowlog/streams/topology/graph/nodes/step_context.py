@@ -1,4 +1,7 @@
-"""What a task gives a node of the app's graph to build its operator, the object that runs the step."""
+"""What a task gives a node of the app's graph to build its operator, the object that runs the step.
+
+A *stage* is a step that buffers rows, such as a table, a join or an async step.
+"""
 
 from __future__ import annotations
 
