@@ -60,13 +60,16 @@ def test_a_table_without_backfill_counts_from_when_it_is_added(terminal: Termina
 def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
     terminal.save("shop.py", "guide/queries")
     terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")
-    get, scan, curl = commands("guide/queries")
+    get, scan, curl, lookup = commands("guide/queries")
     [worker] = [one for one in commands("operating/workers") if "--standbys" in one]
     http, new_http = (f"127.0.0.1:{free_port()}" for _ in range(2))
     old = terminal.start(f"{worker} --http {http}", until="tasks")
     terminal.run("""echo '{"customer": "ada", "total": 25}' | flowlog produce orders""")
     curl = curl.replace("localhost:6066", f"--noproxy '*' {http}")
     wait_until(lambda: '"value":25' in terminal.run(curl).replace(" ", ""), what="counted")
+    lookup = lookup.replace("localhost:6066", f"--silent --noproxy '*' {http}")
+    ada, bob = json.loads(terminal.run(lookup))["entries"]
+    assert (ada["value"], bob) == (25, None)
     assert "25" in terminal.run(f"{get} --http {http}")
     assert "ada" in terminal.run(f"{scan} --http {http}")
 
