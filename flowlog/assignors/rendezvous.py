@@ -1,6 +1,6 @@
 """The `flowlog` partition assignor: keeps partition p of a sub-topology's topics together.
 
-It moves as little as possible.
+It moves as few partitions as possible.
 
 A *sub-topology* is a set of topics that have the same subscribers and are listed together in the
 group setting `consumer.topics.together`. Unlisted topics are grouped by partition count. Partition
@@ -39,7 +39,10 @@ else:
 
 
 class Unit(NamedTuple):
-    """Partition `partition` of every topic in `topics`, which are sorted by name and have it."""
+    """Partitions that go to one member together: number `partition` of every topic in `topics`.
+
+    The topics are sorted by name, and all have that partition.
+    """
 
     name: str  # the sub-topology's first topic
     partition: int

@@ -1,4 +1,4 @@
-"""The input of an assignor, and helpers that all assignors share."""
+"""The input and output of a consumer group's partition assignor, and helpers that all share."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Predict the new owners of a lost member's partitions, so they can keep standbys."""
+"""Predicts who would get a lost member's partitions, so that they can keep standby state stores."""
 
 from __future__ import annotations
 

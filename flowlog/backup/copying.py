@@ -1,6 +1,6 @@
 """Backs up one partition up to the backup's end offset (the cut).
 
-It copies whole batches, and only what the last copy lacks.
+It copies whole batches into files (*pieces*), and only what the last copy lacks.
 
 Offsets are dense when they are written. So a range without a gap has lost nothing to compaction,
 and may follow any earlier copy. A range with a gap may lack a tombstone or a marker that the earlier
@@ -47,7 +47,10 @@ _HEADER: Final = Struct(">qiixI2xi30xi")
 
 
 class Run(NamedTuple):
-    """Whole batches in a row; the fields are those of `Piece`."""
+    """Consecutive whole batches from one fetch. `is_dense`: their offsets have no gap.
+
+    The offsets and `last_batch` are as in `Piece`.
+    """
 
     batches: memoryview
     start_offset: int

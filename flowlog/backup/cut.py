@@ -1,4 +1,4 @@
-"""A backup's cut: where every log of a cluster ended at one instant.
+"""Finds a consistent point for a backup, the *cut*: where all logs ended at one instant.
 
 All brokers are asked for their logs, round after round. Logs only grow, so if two rounds agree,
 there was an instant between them at which all logs were just so. The cut is then what a crash of all
@@ -75,7 +75,7 @@ class Cut:
 
 
 class CutTaker:
-    """Takes the cuts of one backup, and holds the cleaners for it. For one thread."""
+    """Takes the cuts of one backup, and pauses the brokers' compaction for it. For one thread."""
 
     def __init__(self, wire: WireClient) -> None:
         self._wire = wire

@@ -1,4 +1,7 @@
-"""Finds what a restored broker will delete at its first retention check, which uses today's clock."""
+"""Warns of restored records and group offsets that are so old that retention will delete them.
+
+The restored broker's first retention check uses today's clock, not the backup's.
+"""
 
 from __future__ import annotations
 

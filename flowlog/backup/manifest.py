@@ -1,4 +1,4 @@
-"""The stored format of backups.
+"""The stored format of backups in their *target*, which is a folder or an S3 prefix.
 
     flowlog-backup.json     `Identity`: whose backups these are
     backups/00000001.json   a `Manifest`, written after its files; the backup exists from then on

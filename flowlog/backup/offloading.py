@@ -1,4 +1,6 @@
-"""Moves the tiered topics of a restore to a new prefix while they are written, with the broker's code.
+"""Uploads tiered topics to remote storage during a restore, so that they need not fit on the disk.
+
+The broker's own upload code writes them to a new *prefix*: a folder or an S3 prefix.
 
 Until the restore is complete, the prefix belongs to the restore itself and to no cluster. So a second
 run can delete what the first one uploaded, and never deletes the objects of a cluster.

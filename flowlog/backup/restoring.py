@@ -1,4 +1,4 @@
-"""Makes the data directory of a first broker from a backup.
+"""Restores a backup into a data directory, from which the first broker of a new cluster starts.
 
 The broker's own code writes it: the metadata as a snapshot, the logs as a follower would, and then
 the coordinators end the transactions that were open at the cut. A marker file keeps brokers out until then.

@@ -1,4 +1,4 @@
-"""Takes one backup: a cut, the copies up to it, and then the manifest.
+"""Takes one backup of a running cluster: copies every log up to a cut, then writes the manifest.
 
 Whatever disturbs a copy, be it a new leader, retention or a deleted topic, has one remedy: a new
 cut. What was copied is reused for it as an earlier backup is, so each attempt is shorter.

@@ -1,4 +1,4 @@
-"""`Target`: the backups in one store. Finds, reads, verifies and prunes them."""
+"""`Target`: the backups in one folder or S3 prefix. Finds, reads, verifies and prunes them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Awaits what threads do, on any event loop."""
+"""Lets async code await a `concurrent.futures.Future`, under asyncio or trio."""
 
 from __future__ import annotations
 

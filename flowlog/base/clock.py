@@ -1,4 +1,7 @@
-"""Clocks are passed as arguments, so that tests and the simulator can control time."""
+"""Clocks, and a time for expiry that guards against a wall clock that is set ahead by mistake.
+
+Clocks are passed as arguments, so that tests and the simulator can control time.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tells the files of libraries from those of the user's program."""
+"""Tells libraries' source files from the user's, so that errors can point at the user's code."""
 
 from __future__ import annotations
 

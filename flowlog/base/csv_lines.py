@@ -1,4 +1,7 @@
-"""Columns of text as lines of CSV, for the commands and for `fl.io.csv`."""
+"""Formats columns of text as CSV lines, for the command line and for `fl.io.csv`.
+
+It can also escape cells that a spreadsheet would run as formulas.
+"""
 
 from __future__ import annotations
 

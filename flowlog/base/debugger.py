@@ -1,4 +1,8 @@
-"""`breakpoint()` in a child of `flowlog dev`, whose standard input is not the user's terminal."""
+"""Makes `breakpoint()` work in an app under `flowlog dev`.
+
+The app runs in a child process whose standard input is not the user's terminal, so pdb reads the
+terminal through another file descriptor.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The HTTP client. It uses no proxy, repeats no request, and follows no redirect.
+"""A small blocking HTTP client for flowlog's own requests, as to workers or a schema registry.
+
+It uses no proxy, repeats no request, and follows no redirect.
 
 It is built on `http.client`, because urllib3 would add a package to the base install, and the
 client of workers' ports must know the server's address before it decides to send the token.

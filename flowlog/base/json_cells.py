@@ -1,4 +1,4 @@
-"""Cells as JSON, and as the text that CSV has for them, for `flowlog export` and the sinks of such files."""
+"""Encodes values as JSON lines or as the text of CSV cells, for `flowlog export` and file sinks."""
 
 from __future__ import annotations
 

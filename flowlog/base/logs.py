@@ -5,6 +5,7 @@ log line, control a terminal, or fill the disk. `LogHandler` ensures this for ev
 callers need not. The command line uses `escaped` and `shortened` for tables.
 
 With `FLOWLOG_LOG_FORMAT=json` each line is a JSON object. Child processes inherit the variable.
+Commands that a message suggests are completed with the user's app and data folder.
 """
 
 from __future__ import annotations
@@ -232,7 +233,7 @@ def _message(record: logging.LogRecord) -> str:
 
 
 class _Shortened:
-    """A value of a log line, for %s and %r alike."""
+    """Wraps an argument of a log line, so that both %s and %r shorten it."""
 
     def __init__(self, value: object) -> None:
         self._value = value

@@ -1,4 +1,7 @@
-"""The process's limit on open files, which sockets count towards too."""
+"""Reads and raises the process's limit on open files, and recognizes the errors that it causes.
+
+Sockets count towards that limit too.
+"""
 
 from __future__ import annotations
 

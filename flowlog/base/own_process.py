@@ -1,6 +1,6 @@
-"""A worker's process-wide settings: signal handlers and garbage collection.
+"""Sets up a stream worker's process: a graceful stop on signals, and rare garbage collection.
 
-A step may fork, as `multiprocessing` does. The child starts without these changes.
+The user's code may fork, as `multiprocessing` does. The child starts without these changes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Spares a process the interpreter's last search for garbage, which is a tenth of a short run."""
+"""Speeds up a process's exit by skipping Python's last garbage collection, where that is safe.
+
+That collection takes a tenth of a short run.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The parser for times, durations and sizes that users type.
+"""Parses the times, durations and sizes that users type, and formats values for messages.
 
 Text with two plausible meanings is refused, and the hint shows how to write each.
 """

@@ -1,4 +1,4 @@
-"""Looks at the stack of another thread."""
+"""Gets another thread's current frame without risking a deadlock, for profiling and watchdogs."""
 
 from __future__ import annotations
 

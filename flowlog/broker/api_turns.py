@@ -1,5 +1,6 @@
 """Limits how long the requests of one API may hold the broker's event loop, over all connections.
 
+A *turn* is the time for which requests may run before they yield to the event loop.
 A connection limits its own turn. But hundreds of connections with one costly request each would
 still be served in one pass of the loop, while everybody else waits.
 """

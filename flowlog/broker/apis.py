@@ -1,4 +1,4 @@
-"""Every API that this broker serves: its handler module, and the rules that a request must pass.
+"""Every API that this broker serves: its handler module, and its authorization and audit rules.
 
 Only what is listed here is advertised by ApiVersions: nothing is advertised that is not served.
 """

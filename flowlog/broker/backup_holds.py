@@ -1,4 +1,4 @@
-"""`BackupHolds`: running backups pause writes, and hold compaction and remote retention.
+"""`BackupHolds`: lets a backup suspend this broker's writes, compaction and remote retention.
 
 All three end by themselves, so a backup that dies harms nobody. They only help a backup to finish:
 it checks for itself that nothing was written or compacted.

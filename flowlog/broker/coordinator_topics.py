@@ -1,4 +1,7 @@
-"""`CoordinatorTopic`: an internal topic in which a coordinator stores its state."""
+"""Defines the internal topics that hold the state of groups, transactions and share groups.
+
+It also lowers the segment size that earlier releases gave the first two.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Durations`: a histogram of plain numbers, cheap enough to update for each request."""
+"""`Durations`: a latency histogram for metrics, cheap enough to update for each request."""
 
 from __future__ import annotations
 

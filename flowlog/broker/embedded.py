@@ -166,7 +166,7 @@ def data_folder(chosen: str | Path | None) -> AbstractContextManager[str | Path]
 
 
 class _BrokerThread(threading.Thread):
-    """One run of a broker."""
+    """The thread in which a `Broker` runs once, with its own event loop."""
 
     def __init__(
         self, properties: Mapping[str, str], data_dir: str | Path | None, http: str | None

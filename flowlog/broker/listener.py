@@ -1,4 +1,4 @@
-"""`Listener`: accepts connections within the quota, and quietly refuses the rest.
+"""`Listener`: accepts connections within the broker's connection limits, and closes the rest.
 
 The event loops' own servers accept connections before they can be counted, and neither copes well
 with running out of descriptors: one logs a traceback a second.

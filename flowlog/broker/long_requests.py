@@ -1,4 +1,7 @@
-"""Long requests: carried out in parts, so that other clients are served in between.
+"""Splits large requests into parts, so that other clients are served in between.
+
+A *row* is one entry of a list in a request, such as a partition or a group. Repeated rows are
+dropped where they would inflate the response, and oversized group requests are refused.
 
 A client chooses how many rows a request has, and twenty thousand of them take seconds. So a long
 request is carried out as if the client had sent several shorter ones, one after the other, and gets

@@ -1,5 +1,8 @@
 """`Node`: this broker's on-disk state and cluster metadata, without sockets.
 
+At startup it also detects folders that are damaged, copied or another broker's, and repairs the
+metadata or refuses to start.
+
 Opened in order: the data folder, the metadata log and its image, the partitions. Closed in the
 opposite order, leaving the folder marked clean.
 

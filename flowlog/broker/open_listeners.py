@@ -1,4 +1,7 @@
-"""`OpenListeners`: all of a node's listeners, their shared quota, and the addresses that they got."""
+"""Opens all of a broker's listeners, and finds the addresses that it registers for them.
+
+They share the connection limits, and each has its own TLS and login policy.
+"""
 
 from __future__ import annotations
 

@@ -189,7 +189,7 @@ class _Link(asyncio.BufferedProtocol):
 
 
 class Peer:
-    """One connection, opened when it is needed; one request at a time, others wait their turn."""
+    """A connection to another node, opened when it is needed. It sends one request at a time."""
 
     def __init__(self, address: Address, client_id: str, dialer: Dialer = PLAIN_DIALER) -> None:
         self.address = address

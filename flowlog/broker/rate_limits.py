@@ -1,5 +1,7 @@
 """`RateLimits`: which quota applies to a client, how much of it is used, and how long to wait.
 
+An *account* counts the usage of the clients that share one quota, such as all clients of a user.
+
 Pure. Each broker counts for itself, with Kafka's arithmetic, so that the throttle times are equal.
 Source: ClientQuotaManager, Rate and TokenBucket in apache/kafka; KIP-13, 124, 599 and 612.
 """

@@ -1,4 +1,4 @@
-"""Chooses the store for the path or URL that a user gives."""
+"""Opens the `ObjectStore` for a *place* that a user gives: a folder or `s3://bucket/prefix`."""
 
 from __future__ import annotations
 

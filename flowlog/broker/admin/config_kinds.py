@@ -1,4 +1,7 @@
-"""The kinds of resources whose settings are kept in the metadata: topics, brokers, groups, metrics.
+"""Describes and validates dynamic settings for each kind of resource in Kafka's config APIs.
+
+The kinds are topics, brokers, groups and client metrics. Their settings are kept in the metadata. A
+*layer* is one source of a value, such as a topic's override or the broker's default.
 
 A kind knows its keys, which names it has, and which layers a value comes from. `ConfigAdmin`
 chooses the kind and writes the records.
@@ -140,7 +143,7 @@ EVERY_BROKER = ""
 
 
 class ConfigKind(Protocol):
-    """One kind of resource."""
+    """The interface for describing and validating the settings of one kind of resource."""
 
     keys: Mapping[str, ConfigKey]
 

@@ -1,4 +1,8 @@
-"""Settings of every kind of resource: described with their sources, changed through the controller."""
+"""Describes and alters the settings of topics, brokers, groups, client metrics and loggers.
+
+It serves Kafka's config APIs, and gives the broker the effective values for a topic or group.
+Changes go through the controller, except those of loggers.
+"""
 
 from __future__ import annotations
 

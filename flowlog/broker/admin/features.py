@@ -1,4 +1,6 @@
-"""Upgrade and downgrade cluster features: an update becomes a record or an error.
+"""Changes the levels of cluster features such as `transaction.version`, for UpdateFeatures.
+
+An update becomes a metadata record or an error.
 
 Everything except `FeatureAdmin` is pure.
 """

@@ -1,4 +1,6 @@
-"""The levels of this process's loggers, by Kafka's level names; not kept over a restart.
+"""Shows and changes the broker's log levels through Kafka's config APIs (BROKER_LOGGER).
+
+Levels have Kafka's names, and are not kept over a restart.
 
 Loggers have their Python names; "root" is the root logger. Changes take effect immediately.
 """

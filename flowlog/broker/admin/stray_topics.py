@@ -1,4 +1,7 @@
-"""Restore topics from stray logs, which were set aside because their topic was unknown."""
+"""Recreates topics and partitions from their logs on disk, when the metadata has lost them.
+
+A *stray* log is one that the broker keeps but does not serve, because its topic is unknown.
+"""
 
 from __future__ import annotations
 

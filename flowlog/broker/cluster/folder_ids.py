@@ -1,4 +1,8 @@
-"""The cluster id with which a member opens its data folders; see `raft.founding`."""
+"""Chooses the cluster id with which a cluster member opens its data folders at startup.
+
+A new folder gets a *provisional* id, which may change until the voters have agreed on one; see
+`raft.founding`.
+"""
 
 from __future__ import annotations
 

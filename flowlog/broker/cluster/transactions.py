@@ -109,7 +109,10 @@ class ClusterMarkers:
 
 
 class ClusterGate:
-    """A `TransactionGate` that asks the transaction's coordinator, local or remote."""
+    """Asks a transaction's coordinator, local or remote, whether partitions are in the transaction.
+
+    It implements `TransactionGate`.
+    """
 
     def __init__(self, cluster: Cluster, local: TransactionCoordinator) -> None:
         self._cluster = cluster

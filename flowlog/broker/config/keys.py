@@ -37,7 +37,7 @@ class ConfigType(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class ConfigKey:
-    """One setting.
+    """The definition of one setting, which parses and validates its values.
 
     `low` and `high` are inclusive bounds of a number; `choices` are the words allowed in a string
     or in each place of a list, and `pattern` is what they must match. `broker_key` names the broker

@@ -1,4 +1,6 @@
-"""Config precedence: topic override, dynamic broker config, static broker config, default.
+"""Finds the effective value of a topic, group or broker setting among its sources (*layers*).
+
+Precedence: topic or group override, dynamic broker config, static broker config, default.
 
 `DescribeConfigs` shows every layer that has a value; the first is the effective one.
 """

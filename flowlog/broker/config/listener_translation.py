@@ -1,4 +1,7 @@
-"""Completes the listeners and the quorum in a broker's settings, as part of `translate`.
+"""Checks and completes a broker's listener and quorum settings at startup.
+
+So Kafka's `server.properties` and flags such as `--listen` work together. It is a step of
+`translation.translate`.
 
 A listener without a host listens on every address only if clients must authenticate.
 A node with one plaintext listener for clients opens its controller listener only if the quorum's

@@ -1,4 +1,7 @@
-"""Refuses metadata that a newer release wrote. Only reads, and comes before the log's recovery."""
+"""Stops a broker from starting on metadata that a newer release wrote, as after a downgrade.
+
+The check only reads, and comes before the log's recovery.
+"""
 
 from __future__ import annotations
 

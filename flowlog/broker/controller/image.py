@@ -540,7 +540,7 @@ ELR_VERSION: Final = "eligible.leader.replicas.version"
 
 @dataclass(frozen=True, slots=True)
 class Feature:
-    """A feature's levels, both inclusive; level 0 is off."""
+    """The range of a feature's levels that this release supports, inclusive; level 0 is off."""
 
     name: str
     min_level: int

@@ -1,4 +1,6 @@
-"""The metadata log on this node's disk: one partition log, flushed before a change applies.
+"""A standalone broker's metadata log, and the replay of metadata batches, which clusters use too.
+
+It is one partition log, flushed before a change is applied to the *image*: the metadata in memory.
 
 A quorum of one writes it, and every start begins a new leader epoch. Snapshots and the cluster id
 are stored in its folder.

@@ -1,4 +1,4 @@
-"""Writes the metadata log of a stopped broker, which then starts from a given snapshot."""
+"""Replaces a stopped broker's metadata log with a snapshot, for restores and cluster recovery."""
 
 from __future__ import annotations
 

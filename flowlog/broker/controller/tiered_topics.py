@@ -1,4 +1,6 @@
-"""Ensures that all brokers of a cluster with tiered topics have a store, and the same store. Pure.
+"""Ensures that all brokers of a cluster with tiered topics use the same remote storage. Pure.
+
+The *store* is that storage: an S3 prefix or a shared folder.
 
 A broker with a store registers a feature that is never finalized, and the id of the cluster's store
 is a setting for all brokers. Apache Kafka and earlier releases keep both without acting on them.

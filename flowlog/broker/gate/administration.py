@@ -1,4 +1,4 @@
-"""Authorization of the APIs for settings, folders and users, where the general rules do not fit."""
+"""Authorizes the APIs for configs, log directories and SCRAM users, where `rules` does not fit."""
 
 from __future__ import annotations
 

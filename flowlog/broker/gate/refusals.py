@@ -1,4 +1,7 @@
-"""Builds the response to a refused request, or to its refused rows, from the APIs' schemas."""
+"""Builds the error response to a request that ACLs deny in whole or in part, from its API's schema.
+
+A *row* is one entry of a list in a request or response, such as a topic or a partition.
+"""
 
 from __future__ import annotations
 

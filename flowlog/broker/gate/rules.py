@@ -1,6 +1,7 @@
-"""The general kinds of authorization rule, in which the broker's API table is written.
+"""The reusable ACL checks (*rules*) that `broker.apis` puts in front of each API's handler.
 
 A rule takes a `Call` and either answers it or passes it on, whole or without its refused rows.
+A *row* is one entry of a list in a request or response, such as a topic or a partition.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ Handle = Callable[[Any, RequestContext], Any]
 
 
 class Call(NamedTuple):
-    """A request on its way to the handler."""
+    """A request that is being authorized, with the client's rights and its handler."""
 
     api: str
     request: Any

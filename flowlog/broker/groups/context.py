@@ -1,4 +1,4 @@
-"""`GroupContext`: the settings and dependencies shared by a shard's groups.
+"""The group coordinator's settings and its view of topics, which a shard's groups share.
 
 A *shard* is a coordinator's state for one partition of its internal topic.
 """

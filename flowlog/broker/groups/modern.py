@@ -1,7 +1,9 @@
-"""Epochs and target assignments, for both consumer groups (KIP-848) and share groups (KIP-932).
+"""The base classes of *modern* groups: consumer groups (KIP-848) and share groups (KIP-932).
+
+Both have epochs and target assignments.
 
 `ModernState` is a group's durable state. `ModernGroup` adds the in-memory state: timers and
-rebalance reasons. A `ModernDraft` builds one decision about a group.
+rebalance reasons. A `ModernDraft` computes a group's next state.
 """
 
 from __future__ import annotations

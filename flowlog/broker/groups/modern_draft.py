@@ -1,4 +1,7 @@
-"""`ModernDraft`: builds one decision about a consumer group or a share group.
+"""Computes the next state of a *modern* group: a KIP-848 consumer group or a share group.
+
+A *draft* collects the changes that one request or timeout causes. It ends in a *decision*: the
+response, and the records to write to `__consumer_offsets`. The errors for members are here too.
 
 Each record is replayed on a copy of the group's state as it is made, so every step sees what the
 ones before it decided; the group itself changes when the runtime replays the records.

@@ -1,4 +1,8 @@
-"""OffsetCommit, TxnOffsetCommit, OffsetFetch, OffsetDelete and DeleteGroups, over a shard.
+"""The group coordinator's logic for committing, fetching and deleting the offsets in a shard.
+
+It serves OffsetCommit, TxnOffsetCommit, OffsetFetch, OffsetDelete and DeleteGroups. It also drops
+the offsets of deleted topics, and rewinds those of partitions that lost records. A `Decision` is a
+response with the records to write.
 
 A *shard* is a coordinator's state for one partition of its internal topic.
 

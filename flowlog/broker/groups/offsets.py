@@ -1,5 +1,6 @@
-"""`OffsetStore`: the offsets of one shard's groups, committed and pending.
+"""The offsets of one shard's groups, and the rules for accepting, expiring and deleting them.
 
+`OffsetStore` holds the committed offsets, and those that are pending in open transactions.
 Only the `replay` methods and `end_transaction` change them, each for a record of the log.
 
 A *shard* is a coordinator's state for one partition of its internal topic.

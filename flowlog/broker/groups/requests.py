@@ -1,4 +1,7 @@
-"""Classic group requests and responses, independent of protocol versions."""
+"""The group coordinator's requests and responses, independent of protocol versions.
+
+They cover membership in classic groups, and the offset commits and fetches of any group.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`GroupShard`: every group of one partition of `__consumer_offsets`, as a pure machine.
+"""`GroupShard`: the group coordinator's state machine for one partition of `__consumer_offsets`.
+
+It routes requests and timeouts to that partition's groups, and does no I/O: it returns a
+`Decision`, which is a response with the records to write.
 
 `stored` and `offsets` are durable, and only `replay` changes them; members, timers and parked
 requests live in `groups`. A group exists from its first join or commit until a tombstone.

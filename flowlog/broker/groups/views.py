@@ -1,4 +1,4 @@
-"""Plain data views of groups, for operators."""
+"""Read-only snapshots of groups, for the APIs that describe classic, consumer and share groups."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """AlterPartition (API key 56): a partition's leader updates its in-sync replicas.
 
-Versions 2-3; v3 has the epochs of the brokers. Handled by the active controller.
+Version 3, which has the epochs of the brokers. Handled by the active controller.
 A leader proposes its current ISR to learn whether it still leads: see `cluster/leader_check.py`.
 Source: AlterPartitionRequest.json in apache/kafka; KIP-497, KIP-903.
 """

@@ -1,7 +1,7 @@
 """DescribeLogDirs (API key 35): the data folders and the size of each partition in them.
 
 Versions 1-5. v3 adds a top-level error, v4 the file system's total and free bytes. A tagged field of our
-own lists the records that were set aside. Another makes it the question of a backup: see `wire/backup.py`.
+own lists the records that were set aside. Another makes it a request of a backup: see `wire/backup.py`.
 A third asks for the replicas that this broker fails to fetch, and a fourth for its tiered storage.
 Source: DescribeLogDirsRequest.json in apache/kafka; KIP-113, KIP-827.
 

@@ -1,6 +1,6 @@
 """EndQuorumEpoch (API key 54): the leader of the metadata quorum resigns and names successors.
 
-Versions 0-1. Between nodes only. Source: EndQuorumEpochRequest.json in apache/kafka; KIP-595.
+Version 1. Between nodes only. Source: EndQuorumEpochRequest.json in apache/kafka; KIP-595.
 """
 
 from __future__ import annotations

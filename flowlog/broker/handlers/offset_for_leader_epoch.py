@@ -2,7 +2,7 @@
 
 Versions 2-4. v3 adds the replica id, v4 flexible encoding. An epoch that this log never had is
 answered with epoch -1 and offset -1. For replica id -3, a follower returns its log end offset.
-For a broker that is no longer a replica, and holds its old one, an epoch ends at the first damage.
+A former replica that still keeps its copy is told only how far the leader's log is undamaged.
 Source: OffsetForLeaderEpochRequest.json in apache/kafka.
 """
 

@@ -1,6 +1,6 @@
 """Vote (API key 52): a metadata quorum voter requests a vote or a pre-vote.
 
-Versions 0-2; v2 has pre-votes. Between nodes only. Source: VoteRequest.json in apache/kafka; KIP-996.
+Version 2, which has pre-votes. Between nodes only. Source: VoteRequest.json in apache/kafka; KIP-996.
 A tagged field of our own asks for the cluster's id instead; see `raft.founding`.
 """
 

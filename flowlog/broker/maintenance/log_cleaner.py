@@ -1,7 +1,7 @@
 """`LogCleaner`: finds the log that needs compaction most, and has it cleaned.
 
 `CleanerProcess` does the cleaning in a separate process. This module chooses the log, flushes it
-first, and swaps in each cleaned group, which takes a few renames and two directory syncs.
+first, and swaps in each cleaned group of segments, with a few renames and two directory syncs.
 Source: LogCleaner and LogCleanerManager in apache/kafka.
 """
 

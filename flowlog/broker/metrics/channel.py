@@ -1,4 +1,4 @@
-"""The channel from a broker's HTTP process to the broker.
+"""Lets the child process that serves a broker's HTTP port ask the broker for status and metrics.
 
 A request is one byte, sent with a new socket for the answer.
 

@@ -1,4 +1,6 @@
-"""`Collector`: takes a snapshot of a broker's metrics on its event loop, in short slices.
+"""`Collector`: gathers a broker's metrics for a Prometheus scrape, and tells whether it is ready.
+
+It runs on the broker's event loop, and often yields to requests.
 
 Between scrapes the broker only adds to plain numbers. All else is derived from its state here.
 """

@@ -1,4 +1,4 @@
-"""`HttpPort`: the broker's side of its HTTP port.
+"""`HttpPort`: runs a broker's HTTP server, and supplies it with the broker's metrics and readiness.
 
 A child process serves the port, so that no HTTP request competes with the broker for the GIL. It
 ends when its standard input closes, which also happens when the broker is killed. The broker keeps

@@ -1,4 +1,4 @@
-"""`Slices`: lets a long loop share the event loop with requests."""
+"""Makes long loops yield to the event loop, so that a metrics scrape stalls no request."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SLICE_S: Final = 0.001
 
 
 class Slices:
-    """The time budget of one task."""
+    """Divides one task's loops into time slices of `SLICE_S`."""
 
     def __init__(self) -> None:
         self._until_s = perf_counter() + SLICE_S

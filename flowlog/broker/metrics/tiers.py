@@ -1,4 +1,4 @@
-"""The metrics of tiered storage. A broker without a store has no series of them."""
+"""Collects the metrics of tiered storage. A broker without remote storage reports none."""
 
 from __future__ import annotations
 

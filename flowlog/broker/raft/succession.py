@@ -1,4 +1,4 @@
-"""Detects that this node's cluster was recovered without it.
+"""Stops a node that returns after `flowlog cluster recover` has rebuilt its cluster without it.
 
 A recovered cluster has a new id, so it refuses the old nodes. The first half of that id is derived
 from the old one. An old node that is refused can so tell its successor from a stranger, and stops

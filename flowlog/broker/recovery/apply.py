@@ -1,4 +1,7 @@
-"""Cluster recovery: rewrites one survivor's folder by a `Plan`. No record is removed.
+"""Rewrites a surviving broker's data folder, to recover a cluster that has lost its quorum.
+
+It follows a `Plan`, which is made from *surveys*: descriptions of each survivor's folder. It sets
+the new cluster id and metadata, ends open transactions and rewinds groups. No record is removed.
 
 The surveys are stored in the folder first. While they are there no broker starts from it, and
 `finish` can be repeated: each step finds out what is left to do.

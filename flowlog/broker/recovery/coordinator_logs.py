@@ -1,5 +1,7 @@
-"""Cluster recovery: reads the coordinators' logs without a broker, and fits them to partitions that
-lost records.
+"""Builds the records that repair the coordinators' state when a cluster is recovered with losses.
+
+They fence transactional producers, and rewind groups to the ends of the surviving logs. The
+coordinators' logs are read without a running broker.
 
 Each function finds nothing to do when it is called again.
 """

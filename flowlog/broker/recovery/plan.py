@@ -1,6 +1,9 @@
-"""Cluster recovery: the cluster that a set of surveys becomes.
+"""Plans a new cluster from the surviving brokers of one that has lost its metadata quorum.
 
-Pure, so every machine finds the same one.
+From *surveys*, which describe each survivor's data folder, it chooses the metadata, the only voter,
+and each partition's leader and replicas.
+
+Pure, so every machine finds the same plan.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Cluster recovery: what one surviving folder has.
+"""Takes a *survey* of a stopped broker's folders: its metadata, log ends and open transactions.
 
-It is a value, so that it can travel between machines.
+After the metadata quorum is lost, `flowlog cluster recover` plans a new cluster from the surveys of
+all surviving brokers. A survey is plain data, so that it can be copied between machines.
 """
 
 from __future__ import annotations

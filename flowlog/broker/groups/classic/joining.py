@@ -1,4 +1,7 @@
-"""Classic consumer groups. JoinGroup handling: admit a member, park it, or return the current generation.
+"""Handles JoinGroup and SyncGroup for classic consumer groups.
+
+A join admits a member or returns the current generation. A sync stores the leader's assignment, and
+gives each member its part. A request is *parked* while its response waits for other members.
 
 Source: `classicGroupJoinToClassicGroup` and what it calls, `GroupMetadataManager` in apache/kafka.
 KIP-394 (a member id before joining), KIP-345 (static members), KIP-814 (skipping the assignment).

@@ -1,5 +1,6 @@
-"""Members of the classic protocol inside a KIP-848 group: JoinGroup, SyncGroup, Heartbeat and
-LeaveGroup, in terms of epochs.
+"""Serves classic consumers inside a KIP-848 group, so that a group can migrate while it runs.
+
+It maps their JoinGroup, SyncGroup, Heartbeat and LeaveGroup requests to member epochs.
 
 A join is a full heartbeat: the member epoch is its generation, and it is given its free target
 partitions at once. It gets REBALANCE_IN_PROGRESS where a KIP-848 member would be told to give up or

@@ -1,4 +1,8 @@
-"""`ConsumerDraft`: builds one decision about a KIP-848 group."""
+"""Computes a KIP-848 consumer group's next state after a request or a timeout.
+
+That includes running the assignor, and resolving regex subscriptions. A *draft* is a working copy
+of the group's state, with the `__consumer_offsets` records that produce it.
+"""
 
 from __future__ import annotations
 

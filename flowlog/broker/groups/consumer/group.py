@@ -1,4 +1,7 @@
-"""`ConsumerGroup`: one KIP-848 group, including its non-durable state."""
+"""The coordinator's state of one KIP-848 consumer group, and who may commit or fetch its offsets.
+
+`ConsumerState` is what the log stores. `ConsumerGroup` adds what is only in memory, such as timers.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""A classic group with members becomes a KIP-848 group while it runs.
+"""Converts a running group from the classic protocol to KIP-848 (upgrade), and back (downgrade).
 
-Its members keep their assignments and the classic protocol: `classic_members` serves them.
+After an upgrade its members keep their assignments and the classic protocol: `classic_members`
+serves them. A group is downgraded when only such members are left.
 Source: `convertToConsumerGroup` and `ConsumerGroup.fromClassicGroup` in apache/kafka.
 
 A *draft* is a group's next state while it is being decided, with the records that produce it.

@@ -1,4 +1,6 @@
-"""The records that consumer groups and share groups both write: epochs, members, and assignments.
+"""The `__consumer_offsets` records that KIP-848 consumer groups and share groups both write.
+
+They hold epochs, members and assignments.
 
 Each kind writes them under keys of its own, and one more record that only this kind has.
 """

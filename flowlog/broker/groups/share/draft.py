@@ -1,4 +1,8 @@
-"""`ShareDraft`: builds one decision about a share group."""
+"""Computes a share group's next state: its assignment, and which partitions have share state.
+
+*Share state* is the group's delivery progress in a partition, which another coordinator stores. A
+*draft* is a working copy of the group's state, with the records that produce it.
+"""
 
 from __future__ import annotations
 

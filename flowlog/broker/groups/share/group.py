@@ -1,4 +1,8 @@
-"""`ShareGroup`: one KIP-932 group, including its non-durable state."""
+"""The group coordinator's state of one share group (KIP-932), both stored and only in memory.
+
+A partition is assigned only once it has *share state*: the group's delivery progress there, which
+another coordinator stores.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,7 @@
     2. a new epoch gets a target: an assignment for each member
     3. the member is given its target at once
 
+The types for AlterShareGroupOffsets and DeleteShareGroupOffsets are here too.
 A *draft* is a group's next state while it is being decided, with the records that produce it.
 
 Source: `GroupMetadataManager.shareGroupHeartbeat` in apache/kafka, group-coordinator; KIP-932.

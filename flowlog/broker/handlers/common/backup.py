@@ -1,4 +1,8 @@
-"""Answers the question of `flowlog backup`, which comes in DescribeLogDirs: see `wire/backup.py`."""
+"""The broker's side of `flowlog backup`: reports its logs' offsets and the cluster's metadata.
+
+On request it also suspends writes, compaction and remote retention, or records a completed backup.
+The request (`Question`) comes in a tagged field of DescribeLogDirs: see `wire/backup.py`.
+"""
 
 from __future__ import annotations
 

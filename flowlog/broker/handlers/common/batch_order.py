@@ -1,4 +1,4 @@
-"""`BatchOrder`: once a producer's batch has to be sent again, so have those that were sent behind it.
+"""Keeps an idempotent producer's later batches from overtaking one that it has to send again.
 
 A batch may be refused, or be truncated while another broker leads. By the time the next one arrives,
 this broker may lead again. Kafka then reports a gap in the sequence, and librdkafka changes its epoch

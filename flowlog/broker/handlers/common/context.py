@@ -1,4 +1,7 @@
-"""A handler's context: the client and the broker's services."""
+"""What a request handler works with: the client, the broker's services and the brokers' addresses.
+
+`Api` describes a handler to the connection that calls it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""`Parked`: a request that waits for partitions without a task.
+"""Produce and Fetch requests that wait for replication or for records, as in Kafka's purgatory.
+
+Such a *parked* request is woken by its partitions, and needs no asyncio task.
 
 Every replicated write waits for followers, and their fetches wait for it. A task with an event and a
 timeout would cost more than all the rest of such a request.

@@ -1,4 +1,4 @@
-"""Shared code for requests about the metadata quorum: one topic, one partition, one cluster."""
+"""Checks the cluster id and builds the response, for Vote, BeginQuorumEpoch and EndQuorumEpoch."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Acknowledgements in ShareFetch and ShareAcknowledge, and their outcomes.
+"""Common code of the handlers for share groups (KIP-932).
+
+For ShareFetch and ShareAcknowledge it validates and applies acknowledgements, and builds parts of
+the response, such as leader hints. For the share state APIs it runs an operation on each partition.
 
 Source: `validateAcknowledgementBatches`, `handleAcknowledgements`, `KafkaApis` in apache/kafka.
 """
