@@ -1,12 +1,14 @@
 """Clients' regular expressions, matched by RE2 at a cost that is linear in the name.
 
+Clients send them to subscribe to topics, and to filter ListTransactions.
+
 Matching runs on the event loop, so its cost is bounded in steps: one character against one
 instruction, which is RE2's worst case, about 10 ns.
 Apache Kafka uses RE2/J, whose errors are worded here.
 
 Python's `re` backtracks, so one client could stall the broker. RE2's memory limit applies only
 after parsing, which can take seconds, so a pattern's size is limited first. Charging measured time
-instead of steps would put a clock into the pure group machine.
+instead of steps would put a clock into the group coordinator's pure state machine.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`BrokerServer`: the one place where sockets, disks and task groups meet; start, drain, stop.
+"""`BrokerServer`: assembles a broker from its parts, starts it, and shuts it down gracefully.
 
 Starting opens the data folder, replays the metadata log, opens the partitions, begins to load the
 group coordinator and then listens. Stopping refuses new connections, finishes the requests in

@@ -1,4 +1,7 @@
-"""Replication. The fetch sessions of one broker: created, looked up by id and epoch, evicted when unused."""
+"""Consumers' fetch sessions (KIP-227), with which a Fetch and its response carry only changes.
+
+A broker's sessions are created here, looked up by id and epoch, and evicted when unused.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Replication: finds records that differ from the leader's although offset and leader epoch are the same.
 
-Replication takes those two for proof of equal records. That fails when the metadata went back,
-as after a disk snapshot, and a leader epoch was used twice.
+The first such offset is the *fork*, where a follower must truncate. Replication takes offset and
+epoch for proof of equal records. That fails when the metadata went back, as after a disk snapshot,
+and a leader epoch was used twice.
 """
 
 from __future__ import annotations

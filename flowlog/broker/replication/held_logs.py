@@ -1,9 +1,10 @@
 """`HeldLogs`: asks leaders whether they have the records of replicas that this broker gave up.
 
 A replica that was reassigned away or is damaged is not deleted on the metadata's word: the brokers
-that it names may be dead already. It is held until the leader answers in its current epoch. What the
-leader has is then deleted, and the rest is judged like a follower's diverging tail. Records from
-the leader's first damage on are always kept: a clean election does not prove those uncommitted.
+that it names may be dead already. It is *held* (kept on disk, but not served) until the leader
+answers in its current epoch. What the leader has is then deleted, and the rest is kept if it may
+have been acknowledged. Records from the leader's first damage on are always kept: a clean election
+does not prove those uncommitted.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
 """Replication: decides whether records that the leader lacks may have been acknowledged.
 
-If so, they must be kept. Pure.
+If so, a replica must keep them when it truncates: they may be the last copy. It does no I/O.
 
-A replica's high watermark proves that records were committed, but not that others were not: it lags,
-and after a crash it is a minute old. The proof of that is in the elections. A leader from the ISR or
-the ELR has every committed record, so what such leaders lack was never committed.
+A replica's high watermark proves that records were committed, but not that others were not: it
+lags, and after a crash it is a minute old. The proof of that is in the elections. A leader from the
+ISR or the eligible leader replicas (ELR) has every committed record, so what such leaders lack was
+never committed.
 """
 
 from __future__ import annotations

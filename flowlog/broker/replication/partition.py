@@ -1,4 +1,4 @@
-"""`Partition`: one partition on this broker, between the handlers and its log.
+"""`Partition`: what request handlers use to append to a partition, and to wait for its records.
 
 It tracks the high watermark and the waiting fetches. With one replica a record is committed once it
 is in the log, or on disk if `flush.messages` is 1. With several, it is committed once all in-sync

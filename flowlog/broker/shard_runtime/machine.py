@@ -2,7 +2,10 @@
 
 A *shard* is a coordinator's state for one partition of its internal topic.
 
-The group and transaction coordinators implement it.
+The group, transaction and share coordinators each implement `Machine`, whose records are stored in
+a `CommitLog`.
+
+`DeadlineQueue` orders a machine's timers, and `partition_for` maps a key to its shard.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A coordinator's log, stored in a partition. Each decision is one atomic batch."""
+"""Stores a coordinator's records in a partition of its internal topic, and reads them back.
+
+The records of one state change are one batch, so they are written atomically.
+"""
 
 from __future__ import annotations
 

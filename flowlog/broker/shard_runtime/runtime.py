@@ -1,4 +1,8 @@
-"""`ShardRuntime`: decide, write, replay, answer, for one partition of an internal topic.
+"""`ShardRuntime`: runs a coordinator's state machine, and makes its changes durable.
+
+A *shard* is a coordinator's state for one partition of its internal topic. For each request, its
+machine *decides* on records and a response. The runtime appends the records, applies them to the
+machine, and answers once they are committed.
 
 Every coordinator decides and writes with `ShardRuntime.execute`, and turns errors into responses
 with `answer_or_error`.

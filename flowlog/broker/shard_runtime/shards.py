@@ -4,6 +4,8 @@ Shards are loaded and unloaded as partition leadership changes. One task serves 
 of them: it sleeps until the earliest, and a write that brings an earlier one wakes it.
 
 A *shard* is a coordinator's state for one partition of its internal topic.
+
+`Coordinator`, the base class of all coordinators, routes each key to its shard.
 """
 
 from __future__ import annotations

@@ -64,7 +64,7 @@ class SharedRecords:
 
 @dataclass(slots=True)
 class _Snapshot:
-    """A snapshot of the fetch's partitions."""
+    """A fetch's partitions at one moment: those served, their readable bytes, and the errors."""
 
     live: list[SharePartitionRuntime] = field(default_factory=list)
     rows: dict[TopicPartition, SharedRecords] = field(default_factory=dict)  # errors alone
@@ -73,7 +73,7 @@ class _Snapshot:
 
 
 class ShareFetch:
-    """One fetch of a session."""
+    """Serves one ShareFetch request: waits for records, then acquires them for the member."""
 
     def __init__(
         self, service: SharePartitions, session: ShareSession, wanted: WantedRecords

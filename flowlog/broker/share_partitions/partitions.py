@@ -1,5 +1,7 @@
 """`SharePartitions`: this broker's active share partitions and share sessions.
 
+A *share partition* is one partition of a topic as one share group sees it.
+
 The first fetch loads a share partition's state and, if there is no start offset yet, resolves and
 writes one. It is unloaded when its state is reinitialised or deleted, the partition is removed, or
 leadership moves. The next fetch loads it again.

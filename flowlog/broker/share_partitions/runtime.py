@@ -1,4 +1,7 @@
-"""`SharePartitionRuntime`: connects a share partition to its log and its persister.
+"""Share groups: does a share partition's I/O, reading its records and saving its delivery state.
+
+A *share partition* is one partition of a topic as one share group sees it. The *persister* stores
+its state in `__share_group_state`.
 
 Each write includes all changes made before it began; the first caller writes for all. A transient
 failure rolls the write back. A fenced write means that the state was reinitialised: the share

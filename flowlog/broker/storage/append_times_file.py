@@ -1,9 +1,13 @@
-"""The file `append-times`: the `AppendTimes` of a data directory's logs, for the next start.
+"""The file `append-times`: saves when offsets were appended, so lag in seconds survives a restart.
+
+It has the *samples* of each log in a data directory: some of its offsets, each with its append
+time.
 
     checksum (4 bytes: CRC-32C of the rest) | version (1 byte) | msgpack: a `_Row` for each log
 
 No record depends on it, so it is never synced and a failure to write it is ignored. Records that it
-does not cover get the time of their segment's file, marked as late.
+does not cover get the time of their segment's file, marked as *late*: they may have been appended
+earlier.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@
                                          partition, and what segments there are (`encode_closed`), or
                                          - for a log that was damaged and could not be closed
     append-times                         when offsets were appended, see append_times_file.py
-    written-logs                         the same while it runs, see written_logs.py
+    written-logs                         each log's end and segments while serving, see written_logs.py
 
 The checkpoints have the topic's id in place of Kafka's name: after a topic was deleted and created
 again an old line must not apply to the new log.

@@ -1,8 +1,8 @@
 """Checks that the directories in `log.dirs` are consistent, before anything is changed.
 
-The metadata log lists the topics. Without it every other log looks like a stray, so a broker
-refuses to start if it is missing and the directories were used before. It also refuses if there are
-two metadata logs, or if a directory belongs to another cluster.
+The metadata log lists the topics. Without it every other log looks like a *stray*, a log of an
+unknown topic, so a broker refuses to start if it is missing and the directories were used before.
+It also refuses if there are two metadata logs, or if a directory belongs to another cluster.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Every batch of a `.log` file with the outcome of its checksum, up to the first unreadable byte."""
+"""Reads `.log` files that may be damaged, for the tools that inspect or rescue their records.
+
+A scan yields every batch with the outcome of its checksum, up to the first unreadable byte. Damage
+is reported, not raised.
+"""
 
 from __future__ import annotations
 

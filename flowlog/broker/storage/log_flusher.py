@@ -1,4 +1,6 @@
-"""Flushing a log: the recovery point, and the files to sync in order to advance it.
+"""Syncs a partition log's files to disk: when that is due, which files, and what a failure means.
+
+Each flush advances the *recovery point*, the offset below which records survive a loss of power.
 
 A segment is *sealed* once a newer one takes the appends.
 """

@@ -1,5 +1,8 @@
 """Producer snapshots: writing them, and rebuilding state from the newest valid one and the log.
 
+A snapshot holds a partition's producer epochs, sequences and open transactions at one offset, so
+that a start need not replay the whole log.
+
 Damage in the log may destroy a transaction marker. A damaged batch whose size differs from a
 marker's was not one, so open transactions continue past it. Otherwise the producers' next batches
 usually decide. Transactions still in doubt count as aborted, so that no consumer reads possibly

@@ -1,5 +1,7 @@
 """Decoding records for validation or timestamp lookup: small batches inline, others in a thread.
 
+To *conform* a client's batch is to validate its records and give it the topic's compression.
+
 Records are decoded where `records.validation` requires it, for a timestamp lookup, and when a client
 fetches an offset twice: librdkafka silently refetches a batch that it cannot decode. Decoding fails
 beyond `LogConfig.max_decompressed_bytes`, or earlier with a zstd window above `WINDOW_MAX_BYTES`.

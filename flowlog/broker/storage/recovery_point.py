@@ -1,8 +1,9 @@
-"""The file `recovery-point`: what a scan of the active segment would find, up to a flushed batch.
+"""The file `recovery-point`, which shortens the scan of the active segment after a crash.
 
-A start after a crash scans only the batches behind it. Those before it are verified when they are
-read, like the batches of a sealed segment. The file is only a shortcut: if it is missing, damaged or
-does not fit the log, the whole segment is scanned.
+It holds the indexes and the producer state up to a flushed batch, and recovery scans only the
+batches after that one. Those before it are verified when they are read, like the batches of a
+sealed segment. The file is only a shortcut: if it is missing, damaged or does not fit the log, the
+whole segment is scanned.
 
     checksum u32 of all that follows, then a msgpack map of `RecoveryPoint`
 
@@ -101,7 +102,7 @@ class NextPoint(NamedTuple):
 class RecoveryPointFile:
     """The `recovery-point` file of one log.
 
-    A new point takes `take`, `write`, a flush, a checkpoint, and `publish`.
+    A new point is saved in five steps: `take`, `write`, a flush, a checkpoint, and `publish`.
     """
 
     __slots__ = ("_base_offset", "_directory", "_end_offset", "_file_bytes", "_files", "_position")

@@ -1,8 +1,8 @@
-"""Consumer lag: finds how many records wait in a log behind an offset, and since when.
+"""Consumer lag: finds how many records wait in a log from an offset on, and since when.
 
 Transaction markers and aborted records do not wait. Records of an open transaction do. Only batch
-headers are read, and only a bounded number: every offset behind those counts as a record. So does every
-offset from one in remote storage on.
+headers are read, and only a bounded number: every offset after those counts as a record. So does
+every offset from one in remote storage on.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Records each log's extent every second, so that data loss is detected after a crash.
+"""Records each log's end and segments every second, so that data loss is detected after a crash.
 
 A clean stop writes down which files there are, in `.kafka_cleanshutdown`. `written-logs` is for the
 stops that are not clean: after `kill -9` all that was written is still there, so what is missing at

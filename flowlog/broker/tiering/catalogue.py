@@ -1,4 +1,4 @@
-"""Tiered storage: one replica's view of its partition's remote segments.
+"""Tiered storage: loads a partition's list of remote segments, and searches it by offset or time.
 
 The *head* is the object in the store that lists a partition's remote segments. Older parts of that list
 are in objects called *pages*.

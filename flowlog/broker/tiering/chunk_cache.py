@@ -1,7 +1,8 @@
 """Tiered storage: decides which downloaded records stay in memory, and how far to read ahead. Pure.
 
-A chunk counts from the moment its download is planned. Chunks that their reader has left go first.
-One that still waits for its reader stays, so many readers take turns and do not evict each other.
+A *chunk* is a run of batches that one request downloads. It counts against the limit from the
+moment its download is planned. Chunks that their reader has left go first. One that still waits for
+its reader stays, so many readers take turns and do not evict each other.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Tiered storage: establishes which cluster may write and delete under a prefix of the store.
 
-All functions here block.
+An object named `owner` records it, so that two clusters never delete each other's segments. All
+functions here block.
 """
 
 from __future__ import annotations

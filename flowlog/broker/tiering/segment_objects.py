@@ -1,11 +1,11 @@
-"""Tiered storage. The two objects of a remote segment: its bytes, and an index.
+"""Tiered storage: writes and reads the two objects of a remote segment, its bytes and its index.
 
 All functions here block.
 
 The index divides the bytes into blocks of whole batches. A block is the unit of reading, checking and
 caching. Its checksum also covers offsets and leader epochs, which a batch's own leaves out.
 
-The index and the other small objects are sealed:
+The index and the other small objects are *sealed*, that is, given a checksum and a version:
 
     0  magic "FLTS"    4  CRC-32C of the rest, u32    8  version, u16    10  MessagePack
 """

@@ -1,4 +1,8 @@
-"""`Tiering`: a broker's tiered storage. It runs a task for each tiered replica, and deletes topics."""
+"""`Tiering`: a broker's tiered storage, which moves closed log segments to an object store.
+
+It runs a task for each tiered replica, provides the reader of remote records, and removes the
+objects of deleted topics.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The interfaces through which the transaction coordinator gets new producer ids."""
+"""Supplies the transaction coordinator with new producer ids, and fetches more when they run out."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`TransactionShard`: every transactional id of one partition of `__transaction_state`, pure.
+"""`TransactionShard`: the pure state machine of one partition of `__transaction_state`.
+
+It decides producers' requests, aborts transactions that time out, and expires idle transactional
+ids.
 
 `transactions` is durable and only `replay` changes it; timers are in memory only. A transaction
 whose outcome is committed is handed to `on_ended` for its markers; `complete` is called when all

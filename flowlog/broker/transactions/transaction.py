@@ -1,4 +1,7 @@
-"""`Transaction`: the immutable state of one transactional id, from its latest record."""
+"""`Transaction`: the immutable state of one transactional id, from its latest record.
+
+The phases of a transaction and the coordinator's settings are defined here too.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flowlog quotas`: list, set, remove."""
+"""`flowlog quotas`: list, set and remove the rate limits of users, client ids and IP addresses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`flowlog users`: list, add, password, remove, initial. A password is never an argument."""
+"""`flowlog users`: manage a cluster's SCRAM users and their passwords.
+
+Its commands are list, add, password, remove and initial. A password is never an argument.
+"""
 
 from __future__ import annotations
 

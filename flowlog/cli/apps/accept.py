@@ -1,4 +1,4 @@
-"""`flowlog app accept`: keep the rows of stale tables.
+"""`flowlog app accept`: keep the rows of stale tables as they are, and end the warnings about them.
 
 A table is *stale* if its rows may differ from those that a fresh run of the current code would give.
 """

@@ -1,4 +1,7 @@
-"""`flowlog app`: describe an app's resources on a cluster, reset it, or rebuild it.
+"""`flowlog app`: the group of commands for a stream app, with `describe` and `reset` defined here.
+
+`describe` shows the app's workers, lag, tables and topics. `reset` deletes its state, so that it is
+recomputed.
 
 APP is the app's code (module:attr or file.py[:attr]), or just its name. The code lists the app's
 topics exactly; without it, they are recognised by their names.

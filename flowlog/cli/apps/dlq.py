@@ -1,5 +1,8 @@
 """`flowlog dlq`: list an app's dead letters, replay them, or drop them.
 
+A *dead letter*, or *letter*, is a record on which a step or a sink failed, kept in a topic with its
+error.
+
 APP is the app's code (module:attr or file.py[:attr]), or just its name. With a name, only the topic
 `APP-dlq` is read unless `--topic` names others.
 """

@@ -1,4 +1,7 @@
-"""Finds a worker to query through the cluster or the data folder, when no address is given."""
+"""Finds the HTTP address that serves an app's table, for a command that was given no `--http`.
+
+It asks the cluster for the app's workers, or looks in the local data folder that `--data` names.
+"""
 
 from __future__ import annotations
 

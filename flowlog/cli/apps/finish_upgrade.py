@@ -1,4 +1,7 @@
-"""`flowlog app finish-upgrade`: let an upgraded app begin the new release's formats."""
+"""`flowlog app finish-upgrade`: let an app store its data in a new flowlog release's formats now.
+
+Otherwise it waits for a day after the upgrade, because earlier releases cannot read them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A full-screen view that is redrawn in place, and ends with q or Ctrl-C."""
+"""The full-screen terminal view of `flowlog app top`: redrawn in place, and ended by q or Ctrl-C."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Shared code of the commands that change an app: options, showing the plan, and confirmation."""
+"""Shared code of the commands that change an app: options, showing the plan, and confirmation.
+
+It also looks up and removes a *connector*, an app's source or sink, for `flowlog source` and
+`flowlog sink`.
+"""
 
 from __future__ import annotations
 

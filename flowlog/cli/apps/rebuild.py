@@ -1,4 +1,8 @@
-"""`flowlog app rebuild`, `promote` and `rollback`: a version catches up beside the live one, and takes over."""
+"""`flowlog app rebuild`, `promote` and `rollback`: switch a running app to another version.
+
+That version computes its tables beside the live one, in a worker that the command runs, and takes
+over once it has caught up. With `--hold` it is *held* instead, until `promote`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""`flowlog source`: have a source take a new snapshot, or remove what it keeps in another system."""
+"""`flowlog source`: have a source take a new snapshot, or remove what it keeps in another system.
+
+A *source* copies a database, files or another system into a topic of an app. A *snapshot* reads all
+the rows that are there now.
+"""
 
 from __future__ import annotations
 

@@ -144,7 +144,10 @@ def _only_app(cluster: Cluster) -> str:
 
 
 class Readings:
-    """The last few readings of one app. `document` is the latest, as `-o json` prints it."""
+    """Polls an app's counters and lag, and computes rates from the last few of these readings.
+
+    `document` is the latest, as `-o json` prints it.
+    """
 
     def __init__(self, cluster: Cluster, app: str) -> None:
         """Take the first reading. Raises FlowlogError if there is no such app."""

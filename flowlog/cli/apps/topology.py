@@ -1,4 +1,7 @@
-"""`flowlog topology`: an app's graph, without connecting anywhere."""
+"""`flowlog topology`: prints an app's graph of topics, steps and stores, from its code alone.
+
+The output is text, JSON, Mermaid or Graphviz. It connects to nothing.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`flowlog backup`, and what the commands for backups share."""
+"""`flowlog backup`: back up a running cluster to a *target*, which is a folder or an S3 prefix.
+
+`flowlog backups` and `flowlog restore` share its helpers, which open a target and show progress.
+"""
 
 from __future__ import annotations
 

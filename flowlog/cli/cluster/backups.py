@@ -1,4 +1,4 @@
-"""`flowlog backups`: list, verify, prune."""
+"""`flowlog backups`: list, verify and prune a cluster's backups in a folder or on S3."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`flowlog cluster`: info, health, quorum, leaders, drain, reassign, throttle, unregister."""
+"""`flowlog cluster`: inspect the brokers and the quorum, and move leaders and replicas.
+
+Defined here: info, health, quorum, leaders, drain, reassign, set, throttle, unregister.
+"""
 
 from __future__ import annotations
 

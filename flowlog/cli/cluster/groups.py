@@ -1,4 +1,4 @@
-"""`flowlog groups`: list, describe, members, lag, reset, delete."""
+"""`flowlog groups`: inspect consumer and share groups and their lag, reset offsets, delete groups."""
 
 from __future__ import annotations
 

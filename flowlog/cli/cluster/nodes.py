@@ -1,6 +1,7 @@
-"""`flowlog cluster add-node`, `renew-certificates` and `replace-authority`.
+"""Issues a secured cluster's TLS certificates: for a new node, as renewals, or from a new CA.
 
-They change the files of `flowlog init --secure`, and do not connect to the cluster.
+`flowlog cluster add-node`, `renew-certificates` and `replace-authority` change the files of
+`flowlog init --secure`, and do not connect to the cluster.
 
 A new node's rights come with the name in its certificate, so running nodes need no change. ACLs
 would not do: they are in the metadata, which the others may need the new node's vote to load.

@@ -1,4 +1,8 @@
-"""`flowlog cluster recover`: make a cluster of the folders that outlived their quorum."""
+"""`flowlog cluster recover`: make a new cluster after most metadata voters have lost their disks.
+
+It rewrites the data directories of the stopped brokers that survived. A *survey* lists the metadata
+and the logs that one of them has, and the plan is made from the surveys of all.
+"""
 
 from __future__ import annotations
 

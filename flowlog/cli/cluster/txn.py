@@ -1,4 +1,4 @@
-"""`flowlog txn`: list, describe, describe-producers, find-hanging, commit, abort."""
+"""`flowlog txn`: inspect transactions and producers, and find, commit or abort hanging transactions."""
 
 from __future__ import annotations
 

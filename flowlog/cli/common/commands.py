@@ -1,4 +1,6 @@
-"""Command classes: common options everywhere, sub-commands imported only when they are called.
+"""The click classes of flowlog's commands, and the prompt that confirms a destructive one.
+
+The classes add the common options everywhere, and import a sub-command only when it is called.
 
 `flowlog --help` must be fast, so a group knows its commands by name, module and one line of
 help; the module, and what it imports, is loaded for the command that runs.

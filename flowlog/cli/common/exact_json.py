@@ -1,4 +1,7 @@
-"""JSON whose numbers keep their spelling: 1.10 stays 1.10, and 1e400 does not become Infinity."""
+"""Parses and writes JSON without changing its numbers, for `flowlog produce` and `flowlog export`.
+
+1.10 stays 1.10, and 1e400 does not become Infinity.
+"""
 
 from __future__ import annotations
 

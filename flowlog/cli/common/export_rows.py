@@ -1,7 +1,9 @@
-"""Records and a table's entries as rows for CSV and JSON Lines, without pyarrow.
+"""Flattens a topic's records or a table's entries into rows for CSV and JSON Lines output.
 
-A cell keeps the JSON in which it is stored, so that a number keeps all its digits. What is declared
-as a number becomes one.
+Each field of a value becomes a column. It needs no pyarrow.
+
+A cell keeps the JSON in which it is stored, so that a number keeps all its digits. Text that the
+value's schema declares as a number becomes one.
 """
 
 from __future__ import annotations

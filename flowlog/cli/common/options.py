@@ -2,6 +2,10 @@
 
 `flowlog -b HOST:PORT topics list` and `flowlog topics list -b HOST:PORT` mean the same; the
 innermost wins. What no flag gives comes from the environment, then from `flowlog.toml`.
+
+`Options` also turns them into a client of the cluster, and sets up logging. With `--data`, a
+command works on a *data folder* instead: the local topics and tables of `flowlog run` or `flowlog
+dev`.
 """
 
 from __future__ import annotations

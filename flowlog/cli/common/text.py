@@ -1,4 +1,4 @@
-"""Human-readable counts, sizes, durations and arbitrary bytes."""
+"""Formats values for the command line: short counts, sizes and times, and escaped text and JSON."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flowlog consume`: records become lines."""
+"""`flowlog consume`: prints the records of topics, from given positions or as a member of a group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flowlog export`: a topic or a table becomes a file."""
+"""`flowlog export`: writes a topic, or an app's table, to a CSV, JSON Lines or Parquet file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flowlog export`: an export to CSV, whose rows wait on disk until all columns are known."""
+"""`flowlog export` to CSV: keeps the rows on disk until all columns for the header are known."""
 
 from __future__ import annotations
 

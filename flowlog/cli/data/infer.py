@@ -1,4 +1,7 @@
-"""`flowlog infer`: prints the class for files or a topic, and the line that reads them."""
+"""`flowlog infer`: generates a Python class that fits the rows of files or the values of a topic.
+
+It prints the class as source code, with the line that reads that data in an app.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flowlog produce`: lines and rows become records."""
+"""`flowlog produce`: writes lines of text, or the rows of CSV, JSON or Parquet, to a topic."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The input of `flowlog produce` as lines, and the formats that a file shows by itself."""
+"""Reads the input of `flowlog produce` as lines, and detects a file's format if none is given."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ _GZIP_BITS: Final = 16 + zlib.MAX_WBITS
 
 
 class RecordList(NamedTuple):
-    """Records without a time or headers of their own. `numbers` are their lines."""
+    """The keys and values of some records to produce, with their line numbers in the input.
+
+    They have no time or headers of their own.
+    """
 
     numbers: Sequence[int]
     keys: Sequence[bytes | None]

@@ -1,4 +1,7 @@
-"""Sends the records of `flowlog produce` to the cluster, as whole batches where it can."""
+"""The fast path of `flowlog produce`: sends a file's records as whole batches, without librdkafka.
+
+It also computes how large a batch and a record may be.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The options by which `consume` decodes records and `produce` encodes them."""
+"""Converts keys and values between JSON and their stored format, for `consume` and `produce`.
+
+That is MessagePack, or Avro, Protobuf or JSON Schema with a schema registry. The command-line
+options that choose it are defined here too.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Share groups. Record acquisition: which records of a log read a member acquires, and the state of the rest.
+"""Share groups: chooses which of the records read from a log a member gets, and locks them.
+
+A *run* is a range of offsets in one delivery state; the *window* holds the runs that are in flight.
+A run that keeps failing is *throttled*: it is delivered in ever smaller parts, to isolate a bad
+record.
 
 Released records come before new ones. Where whole batches of the log may be delivered, the last of
 them comes whole, so that the client need not be sent the same bytes twice.

@@ -1,4 +1,4 @@
-"""Plain data types for share partition requests and results."""
+"""Share groups: the plain data types with which members acquire and acknowledge records."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""`Window`: the runs of a share partition from its start offset to the last offset examined.
+"""Share groups: tracks the delivery state of one partition's in-flight records.
 
-Every offset in between is in exactly one run. The window grows at its end as records are delivered,
-and shrinks at its start as they reach a final state.
+The `Window` reaches from the group's start offset to the last offset examined. Every offset in it
+is in exactly one *run*, a range of offsets in the same state. The window grows at its end as
+records are delivered, and shrinks at its start as they reach a final state.
 """
 
 from __future__ import annotations

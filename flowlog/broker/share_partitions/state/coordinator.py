@@ -62,7 +62,7 @@ class SnapshotOffsets:
 
 
 class PrunableLog:
-    """A `CommitLog` that tracks the offset of each state's latest snapshot.
+    """A `CommitLog` that tracks each state's latest snapshot, so that older records can go.
 
     Its records are dense: one entry, one offset.
     """

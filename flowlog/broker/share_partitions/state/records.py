@@ -1,5 +1,8 @@
 """The records of `__share_group_state`: snapshots, and updates applied on top of them.
 
+They store a share group's delivery state for one partition. This module encodes and decodes them,
+and merges their *batches*: ranges of offsets with one delivery state and count.
+
     key    kind i16 | group, topic id 16 bytes, partition i32
     value of kind 0, a whole state    snapshot epoch i32, state epoch i32, leader epoch i32,
                                       start offset i64, created i64, written i64 (ms since 1970),

@@ -1,4 +1,6 @@
-"""`ShareStateShard`: the states in one partition of `__share_group_state`, as a pure machine.
+"""`ShareStateShard`: the pure state machine of one partition of `__share_group_state`.
+
+It holds share groups' delivery states, fences stale writers, and decides which records to write.
 
 A snapshot is written on initialisation and after a configured number of updates; in between, only
 updates are written. Snapshots let earlier records be pruned, so idle share partitions get periodic

@@ -1,4 +1,4 @@
-"""The set-aside batches that a `read_committed` consumer would have got.
+"""Reads, for export, the set-aside batches that a `read_committed` consumer would have got.
 
 Records are *set aside*, and not deleted, if the leader's log lacks them and they may be the last copy.
 """

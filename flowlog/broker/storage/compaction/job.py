@@ -1,4 +1,6 @@
-"""Log compaction. A cleaning job for one log and its results: plain data, sent as JSON lines.
+"""Log compaction: the job that the broker sends to the cleaner process, and its results.
+
+They are plain data, sent as JSON lines.
 
 A segment is *sealed* once a newer one takes the appends.
 """

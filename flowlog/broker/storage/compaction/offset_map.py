@@ -1,4 +1,8 @@
-"""Log compaction. The offset map: for each key of the dirty range, where its last record is."""
+"""Log compaction. The offset map: for each key of the dirty range, where its last record is.
+
+The *dirty range* is the part of a log that is not compacted yet. This module also parses a batch's
+records, for the map and for copying those that are kept.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,11 @@
-"""The process that cleans: `python -m flowlog.broker.storage.compaction.worker`, started on demand.
+"""The child process that compacts logs for a broker.
+
+It is started on demand, as `python -m flowlog.broker.storage.compaction.worker`.
 
 Python runs one thread at a time, so cleaning in the broker's own process would compete with its
-event loop. Jobs come as lines of JSON on standard input; each finished group is a line on standard
-output, and an empty line on standard input says that it was swapped in. The process exits at end of
-input.
+event loop. Jobs come as lines of JSON on standard input; each finished group of segments is a line
+on standard output, and an empty line on standard input says that it was swapped in. The process
+exits at end of input.
 """
 
 from __future__ import annotations

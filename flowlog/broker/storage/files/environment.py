@@ -1,5 +1,7 @@
 """The shared resources of a data directory's logs: files, descriptors, loaded indexes, and its health.
 
+It also guards the disk's free space, and decides which I/O errors take the directory offline.
+
 A segment is *sealed* once a newer one takes the appends.
 """
 
@@ -31,8 +33,10 @@ logger = logging.getLogger(__name__)
 
 
 class FreeSpace:
-    """Tracks free space. Queries the file system once a second or every 4 MB appended and counts in
-    between; while full, ten times a second, so that writes resume promptly.
+    """Refuses appends that would leave less than a minimum of free disk space, the *floor*.
+
+    It queries the file system once a second or every 4 MB appended and counts in between; while
+    full, ten times a second, so that writes resume promptly.
     """
 
     __slots__ = ("_files", "_floor_bytes", "_path", "_room_bytes", "_until_ms", "is_full")

@@ -1,4 +1,4 @@
-"""The file port: everything that storage asks of a file system, and nothing else.
+"""`FileSystem`: storage's interface to the disk, and helpers that read, replace and copy files.
 
 `OsFiles` is the real one; `tests.fakes.files.MemoryFiles` loses power on demand. Both pass
 the same tests. Paths are absolute strings. Failures are OSError, as the operating system has them.
@@ -88,7 +88,7 @@ class Lock(Protocol):
 
 
 class FileSystem(Protocol):
-    """A file system."""
+    """All that storage asks of a file system, so that tests can put a fake in its place."""
 
     @property
     def is_short_of_descriptors(self) -> bool:
@@ -165,7 +165,7 @@ class FileSystem(Protocol):
 
 
 class ReadableFile(Protocol):
-    """An open file; the port's `File` is one."""
+    """An open file that is only read; every `File` is one."""
 
     def pread(self, size: int, position: int) -> bytes: ...
 
@@ -175,7 +175,7 @@ class ReadableFile(Protocol):
 
 
 class ReadableFiles(Protocol):
-    """A file system to look at; the port's `FileSystem` is one."""
+    """A file system that is only read; every `FileSystem` is one."""
 
     def open(self, path: str) -> ReadableFile: ...
 

@@ -1,4 +1,8 @@
-"""File names in a partition's directory: twenty digits of offset and a suffix, as Kafka has them."""
+"""Builds and parses the names of partitions' directories, and of the files in them.
+
+A segment's files have twenty digits of offset and a suffix, as in Kafka. A directory is `<topic
+id>-<partition>`, with a suffix once its log is no longer served.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,11 @@
-"""The small text files: checkpoints, `partition.metadata` and `meta.properties`, as text.
+"""Encodes and decodes the text files: checkpoints, `partition.metadata` and `meta.properties`.
 
-They are Kafka's, with a checksum (CRC-32C, as eight hexadecimal digits) added: a digit that changed
-on the disk would pass for another offset. A checkpoint is a version line (1), the checksum of what
-follows, a count line, and as many lines of space-separated fields; Kafka's version 0 is the same
-without the checksum. `meta.properties` ends with a line `checksum=`, over the lines before it.
-Reading is strict: a file that is not whole raises, and the caller rebuilds or refuses.
+They are Kafka's, with a checksum (CRC-32C, as eight hexadecimal digits) added to all but
+`partition.metadata`: a digit that changed on the disk would pass for another offset. A checkpoint
+is a version line (1), the checksum of what follows, a count line, and as many lines of
+space-separated fields; Kafka's version 0 is the same without the checksum. `meta.properties` ends
+with a line `checksum=`, over the lines before it. Reading is strict: a file that is not whole
+raises, and the caller rebuilds or refuses.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Log inspection. Checks on each scanned batch: checksum, offsets, leader epochs, records."""
+"""Log inspection. Checks on each scanned batch: checksum, offsets, leader epochs, records.
+
+It also compares each segment's abort markers with its index of aborted transactions.
+"""
 
 from __future__ import annotations
 

@@ -26,7 +26,10 @@ CHECKPOINTS = df.CHECKPOINTS
 
 @dataclass(slots=True)
 class DirectoryFacts:
-    """Checkpoints that can be read; those that cannot are left out, with a finding."""
+    """What a data directory's checkpoints and clean shutdown marker say about its logs.
+
+    A checkpoint that cannot be read is left out, and reported in `findings`.
+    """
 
     is_at_rest: bool
     """Stopped cleanly and not started since: all files are in step."""

@@ -1,7 +1,9 @@
-"""Log inspection. The small files beside the segments: snapshots, checkpoints, `partition.metadata`.
+"""Log inspection: parses and checks the small files beside the segments.
 
-Text files carry no checksum. The check is that they are exactly what flowlog (or Kafka) would write
-for their content, and that it fits the log.
+They are producer snapshots, transaction indexes, the leader epoch checkpoint and
+`partition.metadata`.
+
+Not every text file has a checksum, so each must be exactly what would be written for its content.
 """
 
 from __future__ import annotations

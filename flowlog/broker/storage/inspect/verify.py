@@ -1,4 +1,4 @@
-"""Log inspection. Check whatever a path is: a data directory, a partition's folder, or one file in one."""
+"""`flowlog log verify`: looks for damage in a data directory, a partition's folder, or one file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Exact extents of the batches appended last: a tail read finds its bytes without reading headers.
+"""What a segment remembers about its file's byte ranges (*extents*), to make reads cheaper.
+
+`RecentBatches` knows where the last batches lie, so a tail read needs no headers. `CheckedExtents`
+knows which ranges have passed their checksums, so each is verified only once.
 
 The bytes themselves are not kept. But a large batch is still in memory while its request waits for the
 followers, and they get it from there.

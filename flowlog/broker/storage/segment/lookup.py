@@ -1,7 +1,9 @@
-"""Find bytes in a segment: by offset, by limit and by timestamp, through its sparse indexes.
+"""Finds and verifies the batches of a segment that a read asks for, by offset and byte limit.
 
 Nothing on disk is trusted: headers must agree with their neighbours and the indexes, and checksums
 are verified before serving, once for each range of a file.
+
+A segment that fails is *surveyed*: scanned whole, to rebuild its indexes and locate the damage.
 """
 
 from __future__ import annotations

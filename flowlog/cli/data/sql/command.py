@@ -1,4 +1,4 @@
-"""`flowlog sql`: its options, and whether it runs a query or the shell."""
+"""`flowlog sql`: queries topics and apps' tables, once, in a shell, or for PostgreSQL clients."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ class Style:
 
 
 class Writer:
-    """Writes one result; or several, as parts of one."""
+    """The base class of the output formats. It writes one result; or several, as parts of one."""
 
     cells: ClassVar[Cells] = "text"
 
