@@ -1,4 +1,4 @@
-"""Every exception that flowlog raises on purpose, in one tree.
+"""flowlog's base exceptions: `FlowlogError` for users, and the broker's `KafkaError` and `StorageError`.
 
 An error that a person will read carries a stable `code`, a `hint` and a command to `try`; the
 command line prints the three on a line each. An error that a Kafka client will read is a

@@ -1,4 +1,6 @@
-"""Reads partitions up to given offsets. It owns the end, the deadline, and lost records.
+"""Reads offset ranges of partitions to their ends, without a consumer group.
+
+It times out if a read makes no progress, and detects records that were deleted before they were read.
 
 A range ends at its last offset, whether a record, a marker or a hole is there. If it reaches beyond an
 open transaction, the read waits for that transaction; `stable_ranges` end before the open ones.
@@ -49,7 +51,7 @@ class Clock(Protocol):
 
 
 class LogAccess(Protocol):
-    """The offsets and records of a cluster."""
+    """The interface through which a `BoundedReader` gets a cluster's offsets and records."""
 
     settings: ClientSettings
     clock: Clock

@@ -1,4 +1,7 @@
-"""A connection to a cluster: its metadata, and the client that the modules of this package ask."""
+"""`Cluster`: the admin connection that the functions for topics, groups and offsets take.
+
+It fetches metadata and retries requests.
+"""
 
 from __future__ import annotations
 

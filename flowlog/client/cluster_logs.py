@@ -1,4 +1,4 @@
-"""`ClusterLogs`: the offsets and records of a cluster. It chooses the client that reads them."""
+"""`ClusterLogs`: looks up offsets, and opens partition readers on flowlog's own client or librdkafka."""
 
 from __future__ import annotations
 

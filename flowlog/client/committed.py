@@ -1,4 +1,4 @@
-"""The committed offsets of groups. Offsets in open transactions are not waited for."""
+"""Reads the committed offsets of groups. Offsets in open transactions are not waited for."""
 
 from __future__ import annotations
 

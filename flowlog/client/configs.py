@@ -1,4 +1,4 @@
-"""Settings of topics and brokers: read with their sources, changed one key at a time."""
+"""Describes and alters the configs of topics, brokers and groups. Changes are incremental."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Consumer groups: list, describe, committed offsets, delete."""
+"""Administers consumer groups: lists, describes and deletes them, reads and sets their offsets, and
+removes members.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`ClusterPin`: keeps several clients on one cluster, wherever an address comes to lead.
+"""`ClusterPin`: keeps clients from using another cluster if an address later leads to one.
 
 Each new connection asks for the cluster's id before its first request. Checking only the metadata
 would still let a fetch or a commit reach another cluster.

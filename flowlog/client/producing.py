@@ -1,4 +1,7 @@
-"""Writing records, with every delivery accounted for."""
+"""Produces records to one topic with librdkafka, and reports each delivery or failure.
+
+`flowlog produce`, the web console and admin code use it.
+"""
 
 from __future__ import annotations
 

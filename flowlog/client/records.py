@@ -1,4 +1,4 @@
-"""The records that the command line consumes and produces."""
+"""Plain classes for consumed records and for records to produce, with keys and values as bytes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The one table of errors: what a client does before it sends a failed request again.
+"""Says which Kafka errors are retriable, and what a client must look up again before it retries.
 
 The keys are the codes of `ClientError`. Source: the subclasses of `RetriableException` and
 `InvalidMetadataException` in apache/kafka, clients.

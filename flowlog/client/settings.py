@@ -2,6 +2,8 @@
 
 librdkafka prints connection failures to standard error several times a second; here they go to
 the logger `flowlog.client.librdkafka` instead.
+
+`new_client` creates a confluent-kafka client, and explains a configuration that it refuses.
 """
 
 from __future__ import annotations
@@ -117,7 +119,7 @@ def named_by_option(bootstrap: str, option: str) -> Iterator[None]:
 
 
 class StoredTable(NamedTuple):
-    """A table that no worker has, and the address at which it is served all the same."""
+    """A table in a data folder on which no worker runs, and the HTTP address that serves it for queries."""
 
     app: str
     name: str

@@ -1,4 +1,4 @@
-"""Transaction admin requests (KIP-664): the coordinators' view, and the partitions'."""
+"""Lists and describes transactions, and finds and ends hanging ones (KIP-664)."""
 
 from __future__ import annotations
 

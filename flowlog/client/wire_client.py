@@ -1,4 +1,4 @@
-"""`WireClient`: the blocking front of the router, for administration.
+"""`WireClient`: a blocking, thread-safe client for Kafka admin requests, with retries.
 
 The *router* is `Brokers`, the part of flowlog's own Kafka client that finds the broker for a request.
 

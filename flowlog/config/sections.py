@@ -1,4 +1,4 @@
-"""The tables of `flowlog.toml` whose keys are flowlog's own."""
+"""Reads the `[worker]` and `[http]` settings from `flowlog.toml` and the environment."""
 
 from __future__ import annotations
 

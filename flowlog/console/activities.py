@@ -1,6 +1,7 @@
-"""Web console: the activity that the apps' workers report.
+"""Web console: finds the apps among the consumer groups, and reads their activity.
 
-It is read when a page asks, and shared between pages.
+An app's *activity* is what its workers report over HTTP, such as tasks, rates and errors. It is
+read when a page asks, and shared between pages.
 """
 
 from __future__ import annotations

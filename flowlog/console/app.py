@@ -1,4 +1,4 @@
-"""The console's routes, and the headers that keep a browser from running anything else."""
+"""The web console's ASGI app: its routes, the right that each needs, and its security headers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Web console: the cluster's brokers, topics and partitions.
+"""Web console: caches the cluster's metadata, which is its brokers, topics and partitions.
 
 Reading them all is costly, so they are shared.
 """
@@ -51,7 +51,9 @@ class Catalog:
 
 
 class CatalogCache(Cluster):
-    """A cluster whose `metadata` is shared too: listing groups or transactions asks for it twice.
+    """A `Cluster` that caches its `Catalog`.
+
+    It caches `metadata` too: listing groups or transactions asks for it twice.
 
     Use it to watch, and a plain `Cluster` for changes. Its methods raise `ClientError`.
     """

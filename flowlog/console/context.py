@@ -1,4 +1,7 @@
-"""Web console: the clients, caches and sampler that all routes share for one person."""
+"""Web console: the clients, caches and sampler that all routes share for one person.
+
+The *sampler* is the thread that polls the cluster for its health, rates and lags.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Web console: one `Context` for each person, so that nobody gets an answer from another person's cache."""
+"""Web console: one `Context` for each person, so that nobody gets an answer from another person's cache.
+
+A `Context` holds the Kafka clients and caches that work with one login.
+"""
 
 from __future__ import annotations
 

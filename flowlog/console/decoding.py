@@ -39,7 +39,7 @@ def unescaped(text: str) -> str:
 
 
 class DeclaredFormats:
-    """The published formats of each topic's keys and values. Thread-safe."""
+    """Looks up and caches the formats that apps declare for a topic's keys and values. Thread-safe."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._lock = cluster, threading.Lock()

@@ -1,4 +1,4 @@
-"""Web console: the last hour of some numbers that are sampled together. Pure, and not thread-safe."""
+"""Web console: keeps the last hour of rates and lags, for charts. No I/O, and not thread-safe."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Web console: counts the records in ranges of offsets, without transaction markers, on any Kafka cluster.
+"""Web console: counts transaction markers, to leave them out of the rates of topics and groups.
+
+The console polls the cluster's offsets. Each poll is a *sample*, and a rate comes from the
+offsets between two samples. This works on any Kafka cluster.
 
 The leader tells whether a partition has transactional producers. Only then are its batches fetched,
 within a budget, and only their headers are looked at.
@@ -75,9 +78,9 @@ class MarkerTally:
 
 
 class MarkerCounter:
-    """Counts the transaction markers in advances.
+    """Counts the transaction markers in offset ranges.
 
-    Each sample hands it to the next. It is not thread-safe.
+    One counter serves successive samples. It is not thread-safe.
     """
 
     def __init__(self, cluster: Cluster) -> None:

@@ -1,4 +1,7 @@
-"""The console as an HTTP port serves it. It costs nothing until the first request."""
+"""Serves the web console on a broker's or worker's HTTP port, or on a port of its own.
+
+The console is loaded only at the first request.
+"""
 
 from __future__ import annotations
 

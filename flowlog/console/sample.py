@@ -1,4 +1,4 @@
-"""Web console. One look at a cluster: its replicas, the rate of each topic, and how far each group is."""
+"""Web console: takes a *sample*, a snapshot of a cluster's health, topic rates and group lags."""
 
 from __future__ import annotations
 

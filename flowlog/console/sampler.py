@@ -1,4 +1,7 @@
-"""Web console: the one thread that watches the cluster for all open pages, while someone has looked lately."""
+"""Web console: the one thread that watches the cluster for all open pages, while someone has looked lately.
+
+Each poll gives a *sample*: a snapshot of the cluster's health, topic rates and group lags.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Flights demo: the results so far, collected from the app's topics and tables. Pure.
+"""Flights demo: holds the app's streaming results, and checks them against a batch computation. No I/O.
 
 Updates of closed windows, late reports and counts are idempotent: a duplicate record, which is
 possible after a worker crash, changes nothing.
@@ -63,7 +63,9 @@ class Board:
 
 @dataclass(slots=True)
 class BatchAnswers:
-    """Totals over some flights; days are UTC days of the scheduled departure."""
+    """The expected results, computed directly from the flights. Days are UTC days of the scheduled
+    departure.
+    """
 
     departures: int = 0
     cancelled: int = 0
@@ -109,7 +111,7 @@ def _add_to_day(days: dict[str, dict[str, RouteDay]], flight: Flight, delay_minu
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One comparison; `difference` is None where both sides are equal."""
+    """A streaming result compared with the batch result; `difference` is None if they are equal."""
 
     subject: str
     difference: str | None = None

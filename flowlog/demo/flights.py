@@ -1,4 +1,4 @@
-"""Departures from New York: three questions about flights, answered while the reports come in.
+"""The demo's app: computes delays by carrier, the worst routes and departures by airport, for New York.
 
     flowlog demo                            this app with a month of flights, in the terminal
     flowlog dev examples/flights.py         this app and a broker; then publish the whole year:

@@ -1,6 +1,6 @@
-"""Flights demo. The board as text: a full screen for a terminal, one line for a pipe.
+"""Flights demo: draws the results so far (the `Board`), as a screen in a terminal or as lines in a pipe.
 
-Pure but for rich.
+Only `Display` does I/O.
 """
 
 from __future__ import annotations

@@ -242,7 +242,7 @@ def run(bootstrap: str, queries: Queries, *, seconds: float | None, speed: float
 
 
 class Viewer:
-    """A producer of reports, a reader of closed windows and a client of the worker's queries."""
+    """Runs the demo: publishes the flights, collects the app's results, and checks them at the end."""
 
     def __init__(
         self, replay: Replay, writer: RecordWriter, closed: ClosedRecords, queries: Queries

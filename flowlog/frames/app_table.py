@@ -1,5 +1,6 @@
-"""SQL and dataframes. An app's table in one statement: at first a sample, and then the rows that
-the statement can use.
+"""Fetches an app's table from its workers for one SQL statement, with filter pushdown.
+
+It fetches a sample to find the column types, and then the rows that the statement can use.
 
 The type of a column must not depend on which rows are fetched. So rows are left out only if the
 declaration and the sample settle the type of every column that the statement uses.

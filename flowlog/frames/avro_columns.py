@@ -1,4 +1,4 @@
-"""Reads Avro records as Arrow columns, with the native codec.
+"""SQL and dataframes: reads Avro records as Arrow columns, with flowlog's C extension.
 
 Enums and logical types are converted even if no column needs them, because they may be invalid.
 """

@@ -1,4 +1,7 @@
-"""SQL and dataframes: explains why a column may not have the type that its reader expects."""
+"""SQL and dataframes: explains why a column may not have the type that its reader expects.
+
+For example, a field that has both numbers and words becomes text.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""An app's topics and tables as Arrow tables, in the types that the app declares.
+"""Reads an app's topic or table as an Arrow table in its declared types, for `Client.to_arrow`.
 
-The columns are those that a step on frames gets. Only values that are plain dicts have theirs inferred.
+The columns are those that the app's functions get when they take dataframes. Only values that are
+plain dicts have theirs inferred.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""SQL and dataframes: the fast path that decodes some columns of a batch of values.
+"""SQL and dataframes: the fast path from JSON, Avro or Protobuf values to Arrow columns.
 
-It declines a batch that it might not read exactly as `Formats` and `Layout` do.
+It declines a batch that it might not read exactly as the slow path does, which decodes each value
+in Python (`Formats` and `Layout`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""SQL and dataframes: finds the offset before which no record of a topic has a field that is late enough.
+"""SQL and dataframes: an in-memory index that lets a filter such as `time >= X` skip a topic's start.
+
+It finds the offset before which the field is below X in every record.
 
 Records need not be in the order of that field, so only a scan can tell. Each scan leaves checkpoints for
 the next one. That starts at a checkpoint's record, and so notices if the log has been replaced.

@@ -1,4 +1,4 @@
-"""Times with nanoseconds, as Go writes them. SQL reads them as times, which have microseconds."""
+"""SQL and dataframes: cuts times with nanoseconds, as Go writes them, to the microseconds that SQL has."""
 
 from __future__ import annotations
 

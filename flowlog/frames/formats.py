@@ -112,7 +112,7 @@ def table_key_reading(declared: PartType) -> Reading | None:
 
 
 class Formats:
-    """The decoders, which share the registry's schemas."""
+    """Chooses the decoders for a topic's keys and values. They share the registry's schemas."""
 
     def __init__(self, schemas: Decoder) -> None:
         self.schemas = schemas

@@ -1,4 +1,4 @@
-"""Reads JSON objects as Arrow columns of given types, with the native codec."""
+"""SQL and dataframes: reads JSON objects as Arrow columns of given types, with flowlog's C extension."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""SQL and dataframes. The column `_key`: in its declared type if all keys fit that, or else text,
-or else bytes.
+"""SQL and dataframes: converts record keys to the Arrow column `_key`.
+
+It has the declared type if all keys fit that, or else text, or else bytes.
 """
 
 from __future__ import annotations

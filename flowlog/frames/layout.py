@@ -1,5 +1,6 @@
-"""SQL and dataframes. The columns for the fields of values: their names and types, and the way from
-Python values to them.
+"""SQL and dataframes: maps the fields of decoded record values to Arrow columns.
+
+It names the columns, infers or widens their types as it sees values, and converts the values.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reads Protobuf messages as Arrow columns, with the native codec.
+"""SQL and dataframes: reads Protobuf messages as Arrow columns, with flowlog's C extension.
 
 The values are those of `schema.protobuf.queried_value`.
 """

@@ -1,4 +1,7 @@
-"""SQL and dataframes: the types that apps have published for a topic or a table, as a reader uses them."""
+"""SQL and dataframes: looks up the key and value types that apps declare for a topic or a table.
+
+Each app publishes them in an internal topic, its *type log*, so a reader does not need its code.
+"""
 
 from __future__ import annotations
 

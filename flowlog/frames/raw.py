@@ -1,6 +1,6 @@
-"""Committed records as Arrow batches of bytes, by the direct client where it can be used.
+"""SQL and dataframes: reads a topic's committed records into Arrow batches, without decoding them.
 
-The *direct* client is flowlog's own Kafka client.
+It uses the *direct* client, flowlog's own Kafka client, where it can.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""SQL and dataframes. The columns of a topic: from raw batches to typed ones."""
+"""SQL and dataframes: decodes a topic's records into typed Arrow columns.
+
+Its input is *raw* batches: Arrow batches whose keys and values are still bytes.
+"""
 
 from __future__ import annotations
 

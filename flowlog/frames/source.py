@@ -56,7 +56,7 @@ class Gap(NamedTuple):
 
 @dataclass(slots=True)
 class Watch:
-    """The means to observe and stop a reader.
+    """A read's progress and warnings, and the hook that cancels it.
 
     check: called at least every 100 ms or so while it reads, from any thread. What it raises ends the read.
     total_count: offsets and rows that the scans so far are to read; `read_count` of them are done.

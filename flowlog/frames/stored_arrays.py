@@ -1,4 +1,6 @@
-"""From the native codec's columns to Arrow arrays of what is stored: the parts that all formats share.
+"""Building blocks of the JSON, Avro and Protobuf column readers, for SQL and dataframes.
+
+They turn the buffers that the *native codec*, flowlog's C extension, has decoded into Arrow arrays.
 
 A *shape* tells the native codec which structure a value must have; see `records.shapes`.
 """
@@ -27,7 +29,10 @@ _TYPES: Final = {
 
 
 class ArrayReader(NamedTuple):
-    """A shape, and the way from its column to an array, which may raise one of `MISFITS`."""
+    """A shape to decode, and the function that makes an Arrow array of the result.
+
+    The function raises one of `MISFITS` if a value does not fit.
+    """
 
     shape: Shape
     to_array: Callable[[Column], Any]

@@ -29,7 +29,7 @@ _WAIT_S: Final = 5
 
 
 class SnapshotLostError(FlowlogError):
-    """The rest of a partition would be of another commit. The read can start again."""
+    """A worker has lost the snapshot from which a partition was being read. The read can start again."""
 
 
 class TableRequests:

@@ -1,4 +1,7 @@
-"""SQL and dataframes: rows of an app's table, as its workers gave them, in a temporary file."""
+"""SQL and dataframes: converts the rows fetched from an app's table to typed Arrow batches.
+
+The rows are kept in a temporary file, so that every scan sees the same ones.
+"""
 
 from __future__ import annotations
 

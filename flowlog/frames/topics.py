@@ -81,10 +81,10 @@ def committed_ranges(
 
 
 class TopicSource(Source):
-    """The committed records within `ranges`. A record without a value is a row with `_deleted`.
+    """A topic's committed records within `ranges`, as a table. A tombstone is a row with `_deleted`.
 
-    If it is given what is `known`, its columns are at first those of its last records, and each field
-    has its type apart from a few words. A scan of selected records widens them as far as those need.
+    With the cache `known`, its columns are at first those of its last records, and a few stray
+    strings do not make a field text. A scan of selected records widens them as far as those need.
     """
 
     def __init__(

@@ -1,7 +1,8 @@
-"""Decoded values as an Arrow array of the type that a `TypeFinder` has given.
+"""SQL and dataframes: converts one column's decoded values to an Arrow array of its declared or
+inferred type.
 
-`value_reading.read_scalar` says what fits. The usual spellings take a faster way, a column at a time.
-All functions raise one of `MISFITS` unless every value fits.
+`value_reading.read_scalar` says what fits. The usual spellings take a faster way, a column at a
+time. The conversions raise one of the exceptions in `MISFITS` unless every value fits.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The three things that a connector can do about an error of the other system."""
+"""A connector's three reactions to an error of an external system: retry, reject the row, or stop."""
 
 from __future__ import annotations
 

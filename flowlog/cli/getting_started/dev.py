@@ -1,4 +1,7 @@
-"""`flowlog dev`: a broker and an app in one process tree, the app recomputed when it is saved."""
+"""`flowlog dev`: runs a local broker, a schema registry and an app's worker, for development.
+
+When the app's code is saved, it restarts the worker and computes the app's results again.
+"""
 
 from __future__ import annotations
 
@@ -217,7 +220,7 @@ def _serve_registry(bootstrap: str, stack: ExitStack) -> str:
 
 
 class DevLoop:
-    """Reacts to events until it is time to stop."""
+    """The main loop of `flowlog dev`: handles saved files, child processes, typed answers and Ctrl-C."""
 
     def __init__(self, session: DevSession, reloader: Reloader | None, *, reloads: bool) -> None:
         self._session = session

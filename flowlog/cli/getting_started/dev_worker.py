@@ -1,4 +1,9 @@
-"""Prepares a worker's process under `flowlog dev`; see `processes/reloading.py`."""
+"""Loads the app in a child process of `flowlog dev`, and keeps or recomputes its state.
+
+A *recompute* deletes the state and processes the input again. Before that, a *trial* runs the new
+code in memory to see whether it fails. After a trial, a fresh process, the *follower*, runs the
+worker. The parent's side is in `processes/reloading.py`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Child processes of `dev`, `demo` and `worker --processes`, and the events they cause.
+"""Starts and stops the child processes of `dev`, `demo` and `--processes`, which exit with their parent.
 
 Events arrive in one queue: a child's output line, its request or its exit, changed files, a typed
 line, a stop request.

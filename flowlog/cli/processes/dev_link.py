@@ -1,4 +1,8 @@
-"""The messages between `flowlog dev` and a process that has imported the user's app."""
+"""The messages between `flowlog dev` and a process that has imported the user's app.
+
+With them, the two coordinate a reload: asking the user, stopping the old worker and starting the
+new one. See `reloading.py`.
+"""
 
 from __future__ import annotations
 

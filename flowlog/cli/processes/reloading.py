@@ -1,8 +1,9 @@
 """Reloading in `flowlog dev`: decides which processes run, from a save until the new code works.
 
-A *candidate* imports the new code and decides what becomes of the state, while the earlier worker goes
-on. Usually it then becomes the worker. A recompute needs a *follower* for that, because the candidate's
-trial may have changed the variables of the user's modules. `cli/getting_started/dev_worker.py` is their side.
+A *candidate* imports the new code and decides what becomes of the state, while the earlier worker
+goes on. Usually it then becomes the worker. A recompute needs a *follower* for that, because the
+candidate's trial run of the new code may have changed the variables of the user's modules.
+`cli/getting_started/dev_worker.py` is their side.
 
 A *recompute* deletes an app's state after its code or files have changed, and processes the input again.
 """

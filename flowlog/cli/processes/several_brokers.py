@@ -1,4 +1,4 @@
-"""`flowlog broker --processes`: one event loop uses one core, so several brokers use several.
+"""`flowlog broker --processes`: runs several brokers on one machine, as each uses only one core.
 
 They form one cluster with replication factor 1. The first is the only voter, and the others join
 it. Clients discover all brokers from its address.

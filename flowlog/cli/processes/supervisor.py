@@ -1,4 +1,4 @@
-"""Keeps several workers running, restarting them by a small, pure policy."""
+"""Runs the workers or brokers of `--processes`, and restarts those that fail, with backoff."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ _FATAL: Final = frozenset({int(ExitCode.USAGE), int(ExitCode.AUTH)})
 
 @dataclass
 class RestartPolicy:
-    """The policy for restarting one worker: after 1, 2, 4 ... 30 s, at most 5 times in a row.
+    """The policy for restarting one child process: after 1, 2, 4 ... 30 s, at most 5 times in a row.
 
-    The count is reset once a worker has run for a minute.
+    The count is reset once the process has run for a minute.
     """
 
     failures: int = 0
@@ -42,7 +42,7 @@ class RestartPolicy:
 
 @dataclass
 class _Slot:
-    """One of the workers: its process, when it started, when it is due to start again."""
+    """One worker or broker: its process, when it started, when it is due to start again."""
 
     number: int
     child: Child | None = None
@@ -52,7 +52,7 @@ class _Slot:
 
 
 class Supervisor:
-    """Starts the workers and restarts failed ones; stops on request or when the policy gives up."""
+    """Starts the children and restarts failed ones; stops on request or when the policy gives up."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Notices saves of Python files, and of the other files that an app has read."""
+"""Watches an app's Python files, and other files that it has read, so that `flowlog dev` can reload it."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class Watcher:
 
 
 class NamedFiles:
-    """Files that the app's processes have named. They may be anywhere, so they are polled."""
+    """Detects saves of the files that the app depends on. They may be anywhere, so they are polled."""
 
     def __init__(self) -> None:
         self._stamps: dict[str, tuple[int, int] | None] = {}

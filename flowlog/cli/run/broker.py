@@ -1,4 +1,4 @@
-"""`flowlog broker`: one broker in this process."""
+"""`flowlog broker`: merges the settings from flags, environment and file, and runs a broker."""
 
 from __future__ import annotations
 

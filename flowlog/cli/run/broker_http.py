@@ -106,7 +106,7 @@ def login_advice(error: ConfigError, profile: str) -> str:
 
 
 class BrokerRoutes(Collector):
-    """The HTTP routes that the broker itself answers, and the way to the mounted apps."""
+    """Serves the broker's metrics and health, and passes other requests to the console and the registry."""
 
     def __init__(self, broker: socket.socket) -> None:
         self._broker = broker

@@ -1,4 +1,4 @@
-"""`flowlog console`: the console for any Kafka cluster."""
+"""`flowlog console`: serves the web console for any Kafka cluster."""
 
 from __future__ import annotations
 

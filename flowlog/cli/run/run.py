@@ -1,4 +1,4 @@
-"""`flowlog run`: an app over the input that is there, to its end."""
+"""`flowlog run`: runs an app as a batch job, to the end of its input, and prints a summary."""
 
 from __future__ import annotations
 

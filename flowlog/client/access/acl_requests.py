@@ -1,4 +1,4 @@
-"""Turns people's requests about ACLs into entries and answers.
+"""Builds ACL entries from user input, and explains why a principal is allowed or denied.
 
 Pure; the command line and the console share it.
 """

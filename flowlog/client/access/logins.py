@@ -1,4 +1,4 @@
-"""Logs people in to the cluster for a server that keeps no users of its own.
+"""Authenticates the users of flowlog's HTTP servers by trying their credentials on the cluster.
 
 logins = ClusterLogins(settings)
 person = logins.log_in(PersonalSecret("alice", password), host=peer)

@@ -1,4 +1,4 @@
-"""Checks the rights of a person who has logged in.
+"""Checks the ACL rights of a person who has logged in to one of flowlog's HTTP servers.
 
 The cluster is asked on a connection with that person's own login.
 
@@ -37,7 +37,7 @@ _ACTION: Final = "ask for the user's rights"
 
 @dataclass(frozen=True, slots=True)
 class NeededRight:
-    """An operation on a topic, a group or the cluster.
+    """A right that a request needs: an operation on a topic, a group or the cluster.
 
     alternatives: other names on which the same operation is enough.
     command: grants the right, if there is a better command than `flowlog acl add`.
@@ -67,7 +67,7 @@ class DeniedError(ClientError):
 
 
 class Actor:
-    """Someone for whom a server works. This base class has every right: see `UNRESTRICTED`."""
+    """The user on whose behalf a request is served. This base class has every right: see `UNRESTRICTED`."""
 
     name = ""
 

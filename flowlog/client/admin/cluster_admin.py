@@ -1,4 +1,7 @@
-"""`ClusterAdmin`: describes and changes a cluster's brokers, replicas, leaders and quorum."""
+"""`ClusterAdmin`: describes and changes a cluster's brokers, replicas, leaders and quorum.
+
+It also finds the problems that `flowlog cluster health` reports.
+"""
 
 from __future__ import annotations
 

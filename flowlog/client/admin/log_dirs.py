@@ -1,4 +1,9 @@
-"""A broker's data directories: their free space, and the size of the partitions in them."""
+"""Asks a broker about its storage, with DescribeLogDirs.
+
+Any broker reports its data directories, their free space and the sizes of partitions. A flowlog
+broker also reports its tiered storage, the replicas that it fails to fetch, and the records that
+it has set aside because their leader lacks them.
+"""
 
 from __future__ import annotations
 

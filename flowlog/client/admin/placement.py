@@ -1,4 +1,4 @@
-"""Replica placement: balanced, rack-aware, and with few moves. Pure."""
+"""Plans partition reassignments for `flowlog cluster`: balanced, rack-aware, and with few moves. No I/O."""
 
 from __future__ import annotations
 

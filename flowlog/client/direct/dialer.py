@@ -140,7 +140,7 @@ def _credentials(settings: ClientSettings) -> tuple[Tls | None, SaslLogin | None
 
 
 class Dial:
-    """One call of `Dialer.open`, in a thread of its own."""
+    """One attempt to connect and log in, in a thread of its own so that the link does not block."""
 
     def __init__(
         self,

@@ -34,7 +34,10 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class Fetched(Generic[T]):
-    """The result of one poll."""
+    """The result of one poll.
+
+    A *jump* is a forced change of offset, as after an offset out of range or a truncated log.
+    """
 
     records: dict[TopicPart, list[T]] = field(default_factory=dict)
     ends: dict[TopicPart, int] = field(default_factory=dict)

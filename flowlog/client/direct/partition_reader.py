@@ -1,4 +1,4 @@
-"""Direct Kafka client: reads partitions outside of any group, in whole batches."""
+"""Direct Kafka client: reads assigned partitions, without a consumer group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Direct Kafka client: writes whole batches, each once and in order, whatever happens to leaders and links.
+"""Direct Kafka client: the idempotent producer. It writes each batch once and in order, even if
+leaders change or links fail.
 
 A *link* is a non-blocking connection to one broker.
 
@@ -475,10 +476,13 @@ class Producer:
 
 
 class LastingProducer(Producer):
-    """Reports on each batch, and goes on after one that fails: its callers cannot redo their work.
+    """A producer that reports each batch's outcome, and goes on after one that fails.
 
-    A partition has one batch in flight. After a failure it starts again at sequence 0 with a higher
-    epoch, as in Java's producer (KIP-360), so the failed batch cannot land behind a later one.
+    It is for callers that cannot redo their work.
+
+    A partition has one batch in flight. After a failure it starts again at sequence 0 with a
+    higher epoch, as in Java's producer (KIP-360), so the failed batch cannot land after a later
+    one.
     """
 
     _window = 1

@@ -1,5 +1,6 @@
-"""Direct Kafka client. Helpers for the messages of many Kafka APIs: rows by topic, and error codes
-at every level.
+"""Direct Kafka client: helpers that build requests, and raise the errors in responses.
+
+A *row* is a nested entry of a Kafka message, such as that for a topic or a partition.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Direct Kafka client: batches and a group's offsets that readers see together or not at all.
+"""Direct Kafka client: the transactional producer, which commits records and a group's offsets atomically.
 
 It speaks version 2 of the protocol (KIP-890) if the cluster has finalized it: brokers add partitions
 by themselves, and each commit gives a new epoch. Otherwise it adds them first, and keeps its epoch.
@@ -37,7 +37,10 @@ class CommitInDoubtError(ClientError):
 
 
 class TransactionalProducer(Producer):
-    """Call `initialize` first, and again whenever `is_initialized` is false."""
+    """A producer that writes in transactions.
+
+    Call `initialize` first, and again whenever `is_initialized` is false.
+    """
 
     transactional_id: str
 

@@ -1,4 +1,6 @@
-"""`FallbackClient`: a `WireClient` that hands a request to librdkafka if the router cannot send it.
+"""Sends admin requests with flowlog's own client, and falls back to librdkafka where it must.
+
+That is for old brokers, and for settings or logins that only librdkafka supports.
 
 The *router* is `Brokers`, the part of flowlog's own Kafka client that finds the broker for a request.
 """

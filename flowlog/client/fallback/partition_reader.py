@@ -1,4 +1,7 @@
-"""Reads partitions outside of any group, with librdkafka."""
+"""Reads partitions outside of any group, with librdkafka.
+
+It is the fallback for settings, brokers and record formats that flowlog's own client does not support.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`Translator`: answers a protocol request by a call of confluent-kafka's AdminClient.
+"""Carries out flowlog's admin requests with confluent-kafka, where its own client cannot be used.
+
+That is for old brokers, and for settings that only librdkafka supports. Callers pass the same
+Kafka request objects to either client.
 
 A response has only the fields that our callers read, and is None if they read none.
 """
@@ -28,7 +31,7 @@ _NEVER_S: Final = 3600
 
 
 class Translator:
-    """Answers protocol requests by calls of confluent-kafka's AdminClient.
+    """Turns a Kafka request object into a call of confluent-kafka, and the result into a response.
 
     Each private method is named after the API that it stands in for. They raise `ClientError`.
     """

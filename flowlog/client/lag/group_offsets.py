@@ -1,4 +1,4 @@
-"""Computes a group's lag, in records and in seconds."""
+"""Computes a consumer group's lag, in records and in seconds, and plans and applies offset resets."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .unread import first_unread, unread_records
 
 @dataclass(frozen=True, slots=True)
 class PartitionLag:
-    """One partition of a group.
+    """A group's lag in one partition.
 
     `lag`, `lag_seconds`, `is_lower_bound` and `deleted`: see `Unread`.
     `member_id` is "" where nobody reads it.
@@ -171,7 +171,7 @@ def topic_readers(cluster: Cluster, topic: str) -> tuple[TopicReader, ...]:
 
 @dataclass(frozen=True, slots=True)
 class OffsetMove:
-    """One partition of a plan; `current` is None where the group never committed."""
+    """One partition's planned offset reset; `current` is None where the group never committed."""
 
     partition: Partition
     current: int | None

@@ -1,4 +1,4 @@
-"""Share groups (KIP-932), for which librdkafka has no admin calls: list, describe, offsets."""
+"""Lists and describes share groups (KIP-932), with their offsets and lag. librdkafka cannot."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lag: how many records wait behind an offset, and how long the oldest has waited.
+"""Measures lag: how many records there are from an offset on, and how long the oldest has waited.
 
 A flowlog broker knows when it appended each record. Other brokers store that only in topics with
 `message.timestamp.type=LogAppendTime`. Any other timestamp says nothing about waiting.
@@ -32,7 +32,7 @@ FEW_OFFSETS: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Unread:
-    """The records behind a position.
+    """The lag at an offset: the records from there to the partition's end.
 
     count: without transaction markers and aborted records. A large count is an upper bound.
     waited_s: of the oldest one; 0 if there is none, None if the broker cannot tell.

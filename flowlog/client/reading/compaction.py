@@ -1,4 +1,8 @@
-"""Tells the gaps that compaction leaves in a partition's offsets from those of transactions."""
+"""Tells the gaps that compaction leaves in a partition's offsets from those of transactions.
+
+Workers use it to learn whether compaction has removed records that they need. It fetches raw
+batches, because a consumer sees both kinds of gap alike.
+"""
 
 from __future__ import annotations
 

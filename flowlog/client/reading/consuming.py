@@ -1,4 +1,4 @@
-"""Reads records as a member of a user's group, with librdkafka. Without a group, see `bounded`."""
+"""The group consumer of `flowlog consume`, on librdkafka. To read without a group, see `bounded`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Reads the records at given offsets, without the long stretches between them."""
+"""Reads the records at given offsets, without the long stretches between them.
+
+Queries use it to fetch the events of one key.
+"""
 
 from __future__ import annotations
 

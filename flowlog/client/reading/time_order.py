@@ -1,7 +1,10 @@
 """Merges the messages of several partitions by timestamp. Each partition keeps its own order.
 
-It sorts whole lists, without a Python call for each message. A message's place is the latest time
-of its partition so far. Among equal places, the partitions have the order of the reader's ranges.
+It sorts whole lists, without a Python call for each message. A message's *place*, its sort key,
+is the latest time of its partition so far. Among equal places, the partitions have the order of
+the reader's ranges.
+
+`flowlog consume` and `flowlog export`, among others, use it to read a topic in time order.
 """
 
 from __future__ import annotations

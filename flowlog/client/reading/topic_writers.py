@@ -1,4 +1,7 @@
-"""Finds out who has written a partition's records, from the headers of its batches."""
+"""Finds the transactional ids that have written some offset ranges, from the batches' headers.
+
+They show which apps write to a topic.
+"""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ THREADS: Final = 8
 
 
 class UnknownActivity(AppActivity, frozen=True):
-    """Stands for an app whose workers cannot be listed, so that the rest of a page is shown."""
+    """The placeholder for the status of an app whose workers cannot be listed, so that a page still loads."""
 
     problem: str = ""
 

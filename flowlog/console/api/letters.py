@@ -1,4 +1,7 @@
-"""Web console API. An app's dead letters: list, replay and drop, as `flowlog dlq` does."""
+"""Web console API. An app's dead letters: list, replay and drop, as `flowlog dlq` does.
+
+A *dead letter* is a failed record that is kept in a topic. A *replay* gives it to its step again.
+"""
 
 from __future__ import annotations
 

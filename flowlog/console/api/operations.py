@@ -1,4 +1,6 @@
-"""Web console API: the progress of an app's rebuild and other operations, and the diff of a held version.
+"""Web console API: the progress of an app's long operations, such as a rebuild or a backfill.
+
+It also compares the tables of a held version with those of the live one.
 
 A *held* version is one that `flowlog app rebuild --hold` has computed, but has not made live.
 """

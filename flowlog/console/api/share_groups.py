@@ -1,4 +1,4 @@
-"""Web console API: share groups. They are read when a page asks, and are not sampled."""
+"""Web console API: lists, shows and deletes share groups. Each request asks the cluster anew."""
 
 from __future__ import annotations
 

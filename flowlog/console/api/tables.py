@@ -1,4 +1,4 @@
-"""Web console API: the apps' tables.
+"""Web console API: lists the apps' tables, and forwards queries and live feeds to their workers.
 
 A worker's answer is passed on as it is, so no number in it changes.
 """

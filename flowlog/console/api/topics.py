@@ -1,5 +1,6 @@
-"""Web console API: topics. The list comes from memory; sizes are asked for afterwards, for the rows
-on the page.
+"""Web console API: lists, shows, creates, alters and deletes topics.
+
+The list comes from memory; sizes are asked for afterwards, for the rows on the page.
 """
 
 from __future__ import annotations

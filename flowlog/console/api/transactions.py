@@ -1,4 +1,4 @@
-"""Web console API. Transactions: those that coordinators know, and those that hang."""
+"""Web console API: lists transactions, and finds and aborts hanging ones."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""CSV and JSONL sinks: keeps a file's owner, group, mode and ACL when the sink replaces it, and
-hides its folder as well.
+"""CSV and JSONL sinks: keeps a file's owner, group, mode and ACL when the sink replaces it.
+
+It also closes the sink's state folder, which holds copies of rows, to those who may not read the file.
 """
 
 from __future__ import annotations

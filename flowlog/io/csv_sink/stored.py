@@ -1,5 +1,5 @@
-"""CSV and JSONL sinks: keeps a file and its offsets together through kills, and notices what others
-have done to it.
+"""CSV and JSONL sinks: updates the output file and the sink's offsets atomically, so that a crash
+neither loses nor repeats rows. It also detects edits by other programs.
 
     .NAME.flowlog/lock          held for each look and each change
     .NAME.flowlog/keys-TOKEN    1. of a table: each line's sort key and length

@@ -128,7 +128,9 @@ def _difference(stored: Shape, wanted: Shape) -> str:
 
 
 class FileWriter:
-    """An open sink: a `RepairableWriter` and an `AppendingWriter`."""
+    """Writes one sink's batches and offsets to a file. It is a `RepairableWriter` and an
+    `AppendingWriter`.
+    """
 
     def __init__(
         self, editing: Callable[[], AbstractContextManager[Edit]], run: SinkRun, form: LineFormat
@@ -205,7 +207,10 @@ class LiveFile:
 
 
 class DraftedFile:
-    """The one edit of a run's sinks, for several threads. It takes the file's lock only to publish."""
+    """A file whose changes, from all sinks of a run, are held back until `publish`.
+
+    It is thread-safe, and does not hold the file's lock while it collects them.
+    """
 
     def __init__(self, file: StoredFile) -> None:
         self._file = file

@@ -1,4 +1,4 @@
-"""Asks PostgreSQL what a column holds, through any number of domains and arrays."""
+"""SQL that finds a PostgreSQL column's base type, through any number of domains and arrays."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The URL of a database, and how to speak of it without its password."""
+"""Parses the database URLs of connectors, and keeps their passwords out of messages."""
 
 from __future__ import annotations
 

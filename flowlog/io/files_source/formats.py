@@ -1,4 +1,4 @@
-"""Reads a file for the value type of `fl.io.files`: which column is which field."""
+"""File source: reads CSV, JSON, Parquet or text as rows, and maps columns to the value class's fields."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def class_hint(path: str) -> str:
 
 
 class RowReader:
-    """Reads files for one value type."""
+    """Reads the rows of files in the form that the source's value type decodes."""
 
     def __init__(
         self,

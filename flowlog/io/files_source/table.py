@@ -1,4 +1,4 @@
-"""File source: gives a table the rows of its files, after some of them were saved with other rows.
+"""File source: computes the updates and deletes that make a table match its files after an edit.
 
 A file's *stamp* is its size and its times, which change when the file does.
 """

@@ -1,5 +1,6 @@
-"""Iceberg sink. The catalog: loading and creating tables, commits that are tried once, errors
-without secrets.
+"""Iceberg sink: connects to the catalog, and loads or creates tables.
+
+It turns off pyiceberg's commit retries, which could repeat rows, and removes secrets from errors.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One connection to an MQTT server, driven by the caller's thread, and the classes of its errors.
+"""MQTT source: one connection to the server, driven by the caller's thread, and which errors to retry.
 
 It never reconnects by itself: a paused worker would take the session back from its successor.
 """

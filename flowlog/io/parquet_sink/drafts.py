@@ -1,6 +1,6 @@
-"""Parquet sink: a run's draft of a folder.
+"""Parquet sink: stages a run's changes to a folder, and publishes them together at the end.
 
-Writers use it as their store, and it notes what they would change.
+Writers use the draft as their store, and it notes what they would change.
 
     _flowlog/draft-APP-TOKEN.open          1. says that the draft exists
     _flowlog/draft-APP-TOKEN.N.staged      2. each new file, under a name that no reader matches

@@ -1,5 +1,5 @@
-"""PostgreSQL source: finds out whether the server, the table and the publication still continue
-what the source read.
+"""PostgreSQL source: detects changes to the server, the table or the publication that may have made
+the source miss rows, such as a restore, a failover or ALTER TABLE.
 
 The slot says nothing of a restore, or of a change in the catalog. A catalog row's `xmin` shows a
 change even if it has been reverted since. `pgoutput.LogComparison` checks the log itself.

@@ -1,5 +1,6 @@
-"""PostgreSQL source: admits the partitions that are added while the source follows a table, and
-finds empty ones.
+"""PostgreSQL source: follows a table's new partitions, and detects those that were attached with rows.
+
+It also finds the empty partitions, which can be dropped without a loss.
 
 PostgreSQL sends nothing for the rows that a table has when it is attached, and its catalog does not
 say whether there were any. So the source counts a new partition's rows under a snapshot. The inserts

@@ -1,5 +1,6 @@
-"""PostgreSQL source: turns the messages of logical replication into changes, and counts how far
-they reach. No I/O.
+"""PostgreSQL source: decodes logical replication messages into row changes, and tracks the LSN. No I/O.
+
+It also detects a server that was restored from a copy.
 
 Source: PostgreSQL's manual, "Streaming Replication Protocol" and "Logical Replication Message
 Formats". Version 1 of pgoutput sends each transaction whole, after its commit.
@@ -96,7 +97,7 @@ class LogComparison:
 
 
 class Decoder:
-    """Follows one table, and keeps `progress` up to date.
+    """Decodes the row changes of one table, and keeps `progress` up to date.
 
     changes: what was decoded, in runs. A run's number is that of the first range of the snapshot
         that sees it, or None. The caller takes them away.

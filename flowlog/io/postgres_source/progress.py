@@ -1,4 +1,6 @@
-"""The PostgreSQL source's positions `origin` and `progress`. A stored format.
+"""PostgreSQL source: the state from which it resumes. A stored format.
+
+The position `origin` identifies the server and the table, and `progress` says how far they were read.
 
 A source's *positions* are named values that say how far it has read the other system.
 """

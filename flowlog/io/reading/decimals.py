@@ -1,6 +1,4 @@
-"""Source connectors. Keeps NaN and the infinities from outside out of Decimal fields: one would
-spoil every sum.
-"""
+"""Source connectors: rejects NaN and the infinities in Decimal fields, as one would spoil every sum."""
 
 from __future__ import annotations
 

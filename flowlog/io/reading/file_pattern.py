@@ -1,4 +1,4 @@
-"""Source connectors: the files that a pattern names."""
+"""File sources: lists the files that match a path or glob pattern, and sorts them for reading."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Source connectors: files that cannot be read.
+"""File sources: collects and reports the files that cannot be read.
 
-Each stops only itself, and is named in the log and by `flowlog doctor`.
+The source goes on with the other files. Each one that fails is named in the log and by
+`flowlog doctor`.
 """
 
 from __future__ import annotations

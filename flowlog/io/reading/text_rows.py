@@ -1,4 +1,4 @@
-"""The lines of a text file, as `fl.io.tail` gives those of a log."""
+"""File sources: reads a plain text file as one record for each line, as `fl.io.tail` does for a log."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .file_rows import PACKED_SUFFIXES, RowBlock, content_blocks
 
 
 class Line(NamedTuple):
-    """What a block of lines has in place of a row's JSON."""
+    """A line of text and its file's path. In a `RowBlock`, it takes the place of a row's JSON."""
 
     path: str
     value: str | bytes

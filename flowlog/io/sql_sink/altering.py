@@ -1,4 +1,5 @@
-"""SQL sink: gives a table the columns and the key of edited code, when its rows are replaced.
+"""SQL sink: alters a table's columns and primary key to fit the app's edited code, when a run
+replaces the table's rows.
 
 Only the columns that sinks have written are changed or dropped. The table itself stays, and so do its
 owner, rights, policies, indexes and triggers. A change that would take any of these away is refused.

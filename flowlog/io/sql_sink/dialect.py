@@ -1,4 +1,8 @@
-"""The interface that the SQL sink's writer needs of each kind of database."""
+"""The interface that the SQL sink's writer needs of each kind of database.
+
+It also has what the dialects share: the description of the target table, and helpers for SQL
+statements.
+"""
 
 from __future__ import annotations
 

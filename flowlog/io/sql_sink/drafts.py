@@ -1,9 +1,9 @@
-"""SQL sink. A run's drafts of the tables of one database: one open transaction, in which each batch
-is a savepoint.
+"""SQL sink: holds a run's writes to one database in one transaction, with a savepoint for each batch.
 
 A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 
-The drafts share it, because each would otherwise wait for locks that another keeps until the run's end.
+A database's drafts share the transaction, because each would otherwise wait for locks that
+another keeps until the run's end.
 """
 
 from __future__ import annotations

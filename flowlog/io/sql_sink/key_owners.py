@@ -1,4 +1,8 @@
-"""SQL sink: the table `flowlog_keys`, which holds the owners of `io.writing.equal_keys`."""
+"""SQL sink: keeps keys that only the database finds equal, such as 10.5 and 10.50, from sharing a row.
+
+The spelling that comes first *owns* the row, and the table `flowlog_keys` records it. See
+`io.writing.equal_keys`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The clients of `flowlog bench`, on confluent-kafka, with the defaults of current Kafka clients.
+"""The produce, consume and latency workloads of `flowlog bench`.
+
+They run on confluent-kafka, with the defaults of current Kafka clients.
 
 The results include Python's overhead: one to four microseconds a record.
 """

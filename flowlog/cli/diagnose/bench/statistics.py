@@ -1,4 +1,4 @@
-"""Latencies and rates of a benchmark run. Pure: times come in as numbers."""
+"""Latency percentiles, rates and throttling for `flowlog bench`. It reads no clock."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""`flowlog doctor`. Checks the way to the brokers: names, ports, TLS, the login, and the addresses
-that they advertise.
+"""`flowlog doctor`. Checks the connection to the brokers: names, ports, TLS, the login, and the
+addresses that they advertise.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""`flowlog doctor`. Checks this machine: Python, the compiled libraries, the transport, open files
-and disk space.
+"""`flowlog doctor`. Checks this machine: Python, the compiled libraries, the choice of Kafka client,
+open files and disk space.
 """
 
 from __future__ import annotations

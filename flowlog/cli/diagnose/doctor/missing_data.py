@@ -1,4 +1,8 @@
-"""`flowlog doctor`: checks for data that an app lacks, or will soon lack, although no worker has stopped."""
+"""`flowlog doctor`: checks for data that an app lacks, or will soon lack, although no worker has stopped.
+
+It reports losses that workers have noticed, records that steps have left out, and dead letters
+that are about to expire.
+"""
 
 from __future__ import annotations
 

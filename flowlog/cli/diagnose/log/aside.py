@@ -1,4 +1,8 @@
-"""`flowlog log aside`: records that a replica kept, because its leader lacks them."""
+"""`flowlog log aside`: lists, exports and discards set-aside records.
+
+A replica *sets aside* records that its new leader lacks, as after an unclean election. It keeps
+them in a separate folder, where Kafka would truncate them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flowlog log`: look into log files without a broker, and find what is damaged."""
+"""`flowlog log`: dumps, verifies and repairs a broker's log files, directly on disk."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Sections of `flowlog log dump`: which files to show, and how rows are printed."""
+"""`flowlog log dump`: chooses the files to show, and prints them as tables, CSV or JSON.
+
+A *section* is the content of one file, or a data directory's list of partitions, as rows.
+"""
 
 from __future__ import annotations
 

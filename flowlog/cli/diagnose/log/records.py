@@ -1,4 +1,7 @@
-"""`flowlog log`. Records in log files as rows: raw, or decoded for internal topics."""
+"""Turns the records in log files into rows for `flowlog log dump`: raw, or decoded for internal topics.
+
+It also reads the list of topics from the metadata log, for `flowlog log verify`.
+"""
 
 from __future__ import annotations
 

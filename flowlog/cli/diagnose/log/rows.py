@@ -1,4 +1,7 @@
-"""Turns each kind of file into rows with stable field names, for `flowlog log dump`."""
+"""Turns segments, indexes, snapshots and checkpoints into rows for `flowlog log dump`.
+
+The rows' field names are stable.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flowlog log`: opens logs without a broker to remove damaged batches."""
+"""`flowlog log salvage`: finds and removes damaged batches in the logs of a stopped broker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Findings of `flowlog log verify`, gathered and printed."""
+"""Runs the checks of `flowlog log verify` on a broker's files, and prints the problems found.
+
+It also lists the partitions of a data directory, for `flowlog log dump`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flowlog monitoring`: the alert rules.
+"""The Prometheus alert rules for brokers and workers, which `flowlog monitoring alerts` prints.
 
 They depend on no job name: a target is known by the metrics that it had.
 """

@@ -1,4 +1,4 @@
-"""`flowlog monitoring`. The Grafana dashboard: rows of panels, from the verdict down to the details."""
+"""The Grafana dashboard that `flowlog monitoring dashboard` prints: health first, then details."""
 
 from __future__ import annotations
 

@@ -25,7 +25,8 @@ IdPart = tuple[UUID, int]
 class ConsumerMember(Member):
     """A member of a group in the consumer protocol.
 
-    Every heartbeat is a full one. So each response has the assignment, and none must arrive.
+    Every heartbeat is a full one. So each response has the assignment, and a lost response does
+    no harm.
     """
 
     def __init__(self, *arguments: Any, assignor: str, **options: Any) -> None:

@@ -1,4 +1,7 @@
-"""Direct Kafka client: stays in a consumer group from a thread of its own, and hands each change to its owner.
+"""Direct Kafka client: consumer group membership, the part that both group protocols share.
+
+A background thread joins and sends heartbeats. It hands each change of the assignment to the
+*owner*, the thread that consumes the records.
 
 The thread goes on to the next step of a rebalance only when the owner has applied the last change.
 So the owner can still commit what it is giving up, and work from before an eviction can never be
@@ -76,7 +79,7 @@ class Stall:
 
 @dataclass(frozen=True, slots=True)
 class Assign:
-    """The member has these partitions too."""
+    """A change of the assignment: the member gains these partitions."""
 
     parts: Sequence[TopicPart]
     identity: Identity
@@ -84,7 +87,7 @@ class Assign:
 
 @dataclass(frozen=True, slots=True)
 class Revoke:
-    """The member has to give these up."""
+    """A change of the assignment: the member has to give up these partitions."""
 
     parts: Sequence[TopicPart]
 

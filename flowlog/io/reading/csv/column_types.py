@@ -1,4 +1,4 @@
-"""Feeds the columns of a CSV file to `TypeFinder`, and words its doubts.
+"""CSV reader: infers each column's type, and warns where one that looks like numbers or dates stays text.
 
 A *block* is a run of consecutive rows that are read together.
 """
@@ -41,7 +41,7 @@ _ISO_DAY: Final = re.compile(r"\d{4}-\d\d-\d\d(?! )")
 
 
 class CsvKinds:
-    """The kind of each column, as `CsvColumn` takes it, from the blocks so far."""
+    """Infers each column's *kind*, such as "number", "date" or "text", from the blocks so far."""
 
     def __init__(
         self, table: CsvTable, given: Mapping[int, str], declared: Mapping[int, DataField] = {}

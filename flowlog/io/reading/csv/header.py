@@ -1,4 +1,7 @@
-"""Guesses whether a row of a CSV file names the columns, going by the rows below it."""
+"""CSV reader: guesses whether a row is the header, by comparing it with the rows below.
+
+It also recognizes R's row names, and makes repeated column names unique.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The user's options for reading a CSV file, and the error that asks for more."""
+"""The user's options for reading a CSV file, and the error for a file that is ambiguous without them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class CsvError(FlowlogError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CsvOptions(Conventions):
-    """The user's options for a CSV file. None is found out from the file.
+    """The user's options for a CSV file. Those that are None are detected from the file.
 
     header: False if the file has none, or else the names of the columns of such a file. With None, a
         first row that looks like data is data; with True, it is an error.

@@ -1,4 +1,4 @@
-"""A CSV file as a header and rows of cells: where its table begins, and its bad rows."""
+"""CSV reader: finds a file's separator and header, reads its rows in blocks, and marks malformed ones."""
 
 from __future__ import annotations
 
@@ -71,7 +71,9 @@ def _folded(name: str) -> str:
 
 
 class CsvTable:
-    """Reads the start of a file to find its header. `blocks` can be called again, also while it runs.
+    """A CSV file as column names and rows of text cells.
+
+    It reads the start of the file to find the header. `blocks` can be called again, also while it runs.
 
     Raises:
         FlowlogError: INVALID_CSV, TEXT_ENCODING, LINE_TOO_LONG; also from `blocks`.

@@ -1,4 +1,4 @@
-"""`TextColumn` on Arrow's arrays, and Arrow's CSV reader for blocks that need no judgement.
+"""CSV reader: the fast path with pyarrow, which splits well-formed blocks and works on whole columns.
 
 A *block* is a run of consecutive rows that are read together.
 """

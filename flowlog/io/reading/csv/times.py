@@ -1,7 +1,8 @@
-"""CSV reader. Reads times such as `3/25/2026 1:05 PM` in parts: a column has many times, but few
-days and hours.
+"""CSV reader: converts a column of times such as `3/25/2026 1:05 PM` to ISO 8601 quickly.
 
-Both classes leave a cell as it is unless all its parts are valid, so the parser still judges the rest.
+It parses each distinct day and hour once: a column has many times, but few days and hours.
+
+A cell stays as it is unless all its parts are valid, so the parser still judges the rest.
 """
 
 from __future__ import annotations
