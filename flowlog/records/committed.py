@@ -1,4 +1,4 @@
-"""The committed batches among the bytes that a fetch returns for one partition.
+"""Implements a consumer's `read_committed`: picks the committed batches out of a partition's fetch.
 
 A broker sends its log as it is: with markers, with the batches of aborted transactions, which it
 lists, with batches that compaction has emptied, and with a last batch that the size limit cuts off.

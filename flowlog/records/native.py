@@ -1,4 +1,7 @@
-"""The native batch codec, if it was built. `_native.pyi` describes it."""
+"""Loads the optional C extension that speeds up work on record batches: the *native codec*.
+
+`_native.pyi` describes it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A batch of JSON, Avro or Protobuf values as columns, without a Python object for each value.
+"""Decodes a batch of JSON, Avro or Protobuf values into Arrow's column buffers.
+
+This fast path runs in C (the *native codec*), and makes no Python object for each value.
 
 The native codec reads the values by a `Shape`. It declines a batch with anything invalid or unusual,
 such as a field that occurs twice. The caller then uses the format's library, which decides what is

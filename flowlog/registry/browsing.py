@@ -1,5 +1,6 @@
-"""Schema registry: lists subjects and their versions, from the same place as `display.open_decoder`
-takes schemas.
+"""Schema registry: lists subjects and their versions, for the web console.
+
+It asks the registry at `FLOWLOG_REGISTRY`, or else reads the cluster's topic of schemas.
 """
 
 from __future__ import annotations

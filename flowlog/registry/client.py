@@ -256,7 +256,7 @@ class Registry:
 
 
 class _PersonalRegistry(Registry):
-    """A client that trusts the cluster's authority too.
+    """A registry client that reuses the cluster's login, and trusts its certificate authority too.
 
     It sends the cluster login if flowlog's registry asks for one.
     """

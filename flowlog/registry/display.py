@@ -1,4 +1,7 @@
-"""Schema registry: keys and values as JSON, and back, for tools that have no classes for them."""
+"""Converts Avro, Protobuf, JSON Schema and MessagePack data to JSON and back, for tools.
+
+Tools have no classes for a record's key and value, so the schemas come from the schema registry.
+"""
 
 from __future__ import annotations
 

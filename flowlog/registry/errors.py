@@ -1,4 +1,4 @@
-"""The registry's errors."""
+"""The errors of the schema registry's client and server, with Confluent's error codes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Schema registry: JSON for people, of data that came in another format."""
+"""Schema registry: writes decoded data as JSON for display, and parses JSON without rounding."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""`App`: a declared app, and the ways to run it. Each way loads its code when it is used."""
+"""`fl.App`, the class of a stream processing app, with the methods that run it or connect to it.
+
+It adds SQL views to the declaring methods of `DeclaredApp`. Each method imports its code on first
+use.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""`flowlog run --data`: before each start of its worker, recomputes stale results, or says why not."""
+"""`flowlog run --data`: before each start of its worker, recomputes stale results, or says why not.
+
+To *recompute* is to delete an app's state after its code or files have changed, and to process the
+input again. If that could lose rows or repeat calls, it needs the user's consent.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,7 @@ class Consent:
 
 
 class DataRun:
-    """One run on a data folder.
+    """Keeps a data folder's results in step with the app's code and files, during one run.
 
     recomputed: why it has recomputed the results; "" if it has not.
     lacks_late_rows: rows have come late, and the recompute that would count them needs consent.

@@ -1,4 +1,6 @@
-"""Decides whether to replace the rows that `flowlog dev` or `flowlog run` has written with data that is gone.
+"""Decides whether `flowlog dev` or `flowlog run` replaces the rows that an earlier run's sinks wrote.
+
+If that run's topics and state are gone, the new run would otherwise write the same rows again.
 
 `drafts` then replaces them. Rows that stay meet the guard of every worker, `control/checks/doubled_rows.py`.
 A run does not wait for that: it says before it reads any input why it cannot replace them.

@@ -1,4 +1,6 @@
-"""`App.run_once` and `flowlog run`: a worker in the calling thread, and a thread that says when it is done.
+"""`App.run_once` and `flowlog run`: runs an app as a batch job, to the end of its input.
+
+Each *pass* has a worker in the calling thread, and a thread that says when it is done.
 
 The sinks wait until the steps have processed all input, and then write to drafts. On a data folder, a pass
 that meets a late row or a changed file ends before that, and the next one begins with a recompute.

@@ -1,4 +1,7 @@
-"""The blocks of `app.connect` and `app.running`: they open a connection, and perhaps a worker."""
+"""The context manager of `app.connect` and `app.running`, which connects a program to the cluster.
+
+For `app.running`, it also runs a worker in a thread.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The files that an app's own code reads, such as a query or a table of rates. A save of one is an edit.
+"""Tracks the files that an app's own code reads, such as a query or a table of rates.
+
+A change to one counts as an edit of the code, so `flowlog dev` and `flowlog run --data` compute the
+results again.
 
 No digest of a step shows a file that the step opens while it runs, so an audit hook notes them.
 """

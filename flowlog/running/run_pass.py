@@ -23,7 +23,7 @@ from .run_watch import RunWatch
 class RunPass:
     """Runs one worker of a batch run until its sinks have staged all results.
 
-    Only a data folder has `following`.
+    `following` watches for changed input files; only a run with `--data` has it.
     """
 
     def __init__(

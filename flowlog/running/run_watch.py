@@ -36,7 +36,10 @@ REPLAY_S: Final = 30.0
 
 
 class RunWatch:
-    """Waits, says now and then what for, and gives up on connectors that get nowhere."""
+    """Waits for a worker's sources, steps and sinks to finish.
+
+    It logs now and then what it waits for, and gives up on connectors that make no progress.
+    """
 
     def __init__(self, worker: Worker, stops: Collection[threading.Event]) -> None:
         self._worker, self._stops = worker, stops

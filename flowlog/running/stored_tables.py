@@ -1,4 +1,4 @@
-"""Serves the tables of a data folder on which no worker runs, without the app's code.
+"""Lets commands query the tables in a `--data` folder without a worker or the app's code.
 
 Stand-ins for an app's nodes are made from `table_records`. With them, a worker's own routes answer from
 the folder's stores, so the commands read these tables as they read a worker's.
@@ -238,7 +238,10 @@ class _StoredTask:
 
 
 class _ShownStore:
-    """A store that is its own snapshot, and has the shown rows in place of the states."""
+    """A read-only view of a store that gives the saved result rows in place of internal states.
+
+    It is its own snapshot.
+    """
 
     def __init__(self, snapshot: Any) -> None:
         self.position, self.scan_index = snapshot.position, snapshot.scan_index

@@ -1,4 +1,4 @@
-"""What `App.run_once` returns."""
+"""`RunSummary`: the record counts and result tables of a batch run, which `App.run_once` returns."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""What a data folder keeps so that its tables can be read without the app's code. These are stored formats.
+"""Saves what commands need to read the tables in a `--data` folder without the app's code.
+
+These are stored formats. *Shown rows* are a table's rows as readers see them.
 
 `tables/APP.json` describes the tables. Most stores hold their rows as readers see them. The others hold states
 from which only the code can make rows, as for an `fl.agg` or a view. So when a worker closes such a store,

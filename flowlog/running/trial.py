@@ -1,4 +1,7 @@
-"""Runs an app over a copy of its input, in memory, to see whether it fails. Its results are dropped."""
+"""Runs an app over a copy of its input, in memory, to see whether it fails. Its results are dropped.
+
+So `flowlog dev` notices a faulty edit before it deletes the state to compute it again.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ class Trial:
     """One trial run of an app.
 
     rows: the records of further topics, in place of those that the cluster has.
-    left_out: see `KeptResults.steps`.
+    left_out: the steps that are not run; see `KeptResults.steps`.
     """
 
     def __init__(

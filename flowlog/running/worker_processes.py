@@ -1,4 +1,4 @@
-"""Worker processes that a program starts for its own app, and that end with it.
+"""Implements `app.start`: runs an app's workers in child processes that end with the program.
 
 The parent writes the app to the child's standard input and keeps the pipe open. When it closes,
 even because the parent died, the worker commits and exits. The child writes one line to standard

@@ -1,4 +1,7 @@
-"""Makes a worker from the user's settings, with the console on its HTTP port."""
+"""Creates and runs a worker, which executes an app's steps, from the user's settings.
+
+The worker serves the web console on its HTTP port.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Translates a Python annotation to its `DataType`.
+"""Translates a Python annotation to a `DataType`, flowlog's format-neutral description of a type.
 
 `msgspec.inspect` is not used. It sees a pydantic model as opaque, refuses a union of dataclasses,
 and sorts the values of a `Literal`, which would change registered Avro enums.

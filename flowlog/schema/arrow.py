@@ -1,4 +1,7 @@
-"""Arrow's types, which are also those of Parquet, Iceberg and data frames. This module needs pyarrow."""
+"""Converts between flowlog's `DataType` and Arrow's types, for Parquet, Iceberg and data frames.
+
+This module needs pyarrow.
+"""
 
 from __future__ import annotations
 

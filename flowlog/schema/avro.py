@@ -1,4 +1,4 @@
-"""The Avro schema of a type, and the type of an Avro schema.
+"""Converts between flowlog's `DataType` and Avro schemas.
 
 A derived schema is stored in users' registries, so the schema of a class must never change.
 """

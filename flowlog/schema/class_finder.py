@@ -1,4 +1,7 @@
-"""The type that a class must declare to read undeclared values, which is narrower than a column's."""
+"""Infers types from data without a schema, so that a Python class can be generated for it.
+
+A class reads fewer spellings than a column does, so the rules are stricter than those for columns.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ _NUMBERS: Final = ("int", "float", "decimal")
 class ClassFinder(TypeFinder):
     """Finds the type that a class needs for undeclared values.
 
-    Unlike `TypeFinder`, it also notes which values are null, and which fields are missing.
+    Unlike its base, which infers a column's type, it also notes which values are null, and which fields are missing.
     """
 
     def __init__(self, depth: int = 0) -> None:

@@ -1,4 +1,7 @@
-"""A type as the source of Python classes. A name from data becomes an identifier or a string, never code."""
+"""Generates the source code of Python classes for a `DataType`, such as one inferred from a file.
+
+A name from data becomes an identifier or a string, never code.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The type of values that have a declaration, which may be incomplete or newer than they are."""
+"""Chooses column types for SQL and exports from a declared type and the actual values.
+
+The declaration may be incomplete, or newer than the values. A *finder* (`TypeFinder`) takes the
+values of one column or field, and gives a type that holds them all.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The JSON Schema of a type, and the type of a JSON Schema."""
+"""Converts between flowlog's `DataType` and JSON Schema, for the schema registry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`DataType`: what flowlog knows about a type, wherever the type was declared."""
+"""`DataType`: flowlog's format-neutral description of the type of a key, a value or a field.
+
+Python annotations, Avro, Protobuf, JSON Schema, Arrow and SQL types are converted through it.
+"""
 
 from __future__ import annotations
 
@@ -157,7 +160,7 @@ class DescribedSource(Protocol):
 
 
 class Expansion:
-    """The records that enclose a place in a schema that is being described.
+    """Tracks the enclosing records while a schema is converted to a `DataType`, to limit recursion.
 
     A description is a tree, so records that refer to each other would expand exponentially. After
     `EXPANDED_MAX` records, those that were described before are "json".

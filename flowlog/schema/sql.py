@@ -1,4 +1,7 @@
-"""The column types of PostgreSQL, SQLite, and MySQL or MariaDB."""
+"""Maps flowlog's `DataType` to the column types of PostgreSQL, SQLite and MySQL, for connectors.
+
+MariaDB counts as MySQL. PostgreSQL's types are also mapped back.
+"""
 
 from __future__ import annotations
 

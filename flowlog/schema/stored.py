@@ -1,4 +1,6 @@
-"""A type as plain JSON. This is a stored format.
+"""Serializes a `DataType` as JSON, so that tools know a type without the app's code.
+
+This is a stored format.
 
     {"version": 1, "type": {"kind": "list", "items": [{"kind": "decimal", "scale": 2}]}}
 

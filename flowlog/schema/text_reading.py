@@ -1,4 +1,7 @@
-"""Reads the texts of one column as values of a kind. The column decides what a text with two readings means."""
+"""Parses the cells of one text column, as in a CSV file, as numbers, dates or times.
+
+The user's options or the column's other cells decide what an ambiguous cell such as `1,234` means.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads a decoded value as the type of its column, without the class that wrote it.
+"""Converts a decoded value, such as JSON, to its column's type, without the class that wrote it.
 
 A value is read exactly, or the functions raise one of `MISFITS`.
 """

@@ -1,4 +1,4 @@
-"""`Tls`: a TLS context that follows its files, for servers and clients. TLS 1.2 and later.
+"""`Tls`: a TLS context that reloads its certificates, for servers and clients. TLS 1.2 and later.
 
 A new context is built when a store's content changes. Open connections keep the one they began with.
 """

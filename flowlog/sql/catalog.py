@@ -71,7 +71,10 @@ class Decoding:
 
 
 class Catalog:
-    """The sources of one statement. Each is opened when DuckDB first misses its name."""
+    """The topics and tables that one statement reads.
+
+    Each is opened when DuckDB first reports its name as unknown.
+    """
 
     def __init__(
         self,

@@ -1,5 +1,7 @@
 """SQL queries: reads a scan's conditions on columns, its order and its limit from DuckDB's plan.
 
+They are pushed down to topics and tables, so that fewer rows are fetched.
+
 A cast, a collation or any other function around a column makes a condition unknown here.
 """
 
@@ -50,7 +52,7 @@ class Conditions:
 
 
 class FirstRows(NamedTuple):
-    """Only so many rows of a scan are used. `column` is the first term of their order, if any."""
+    """A LIMIT on a scan's rows. `column` is the first term of their order, if any."""
 
     row_count: int
     column: Column | None = None

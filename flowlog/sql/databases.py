@@ -1,6 +1,8 @@
 """SQL queries: opens DuckDB for a session.
 
 That takes longer than a small query, so locked sessions take turns on one.
+
+A *locked* session runs only queries of topics and tables, with no access to files or addresses.
 """
 
 from __future__ import annotations

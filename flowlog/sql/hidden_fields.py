@@ -1,4 +1,7 @@
-"""SQL queries: finds where to search for a field that a statement names, and that a topic's sample may lack."""
+"""SQL queries: finds where to search for a rare field that a statement names.
+
+A topic's columns are inferred from a sample of its records, which may lack that field.
+"""
 
 from __future__ import annotations
 

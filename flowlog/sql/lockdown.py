@@ -1,4 +1,6 @@
-"""Restricts a locked SQL session to one query, which reads topics and tables and nothing else.
+"""Sandboxes the SQL of the web console and of PostgreSQL clients.
+
+Such a *locked* session runs one query, which reads topics and tables and nothing else.
 
 DuckDB's settings deny files, addresses and extensions. The check of the statement is a second
 barrier, which also hides the settings, since they hold paths and may hold a proxy's password.

@@ -1,4 +1,4 @@
-"""SQL queries: the process of a `locked.LockedChild`.
+"""SQL queries: the main program of a locked child, which runs the jobs that its parent sends.
 
 Its arguments are its parent's id and its pipe.
 

@@ -1,4 +1,6 @@
-"""SQL queries: finds in DuckDB's plan which columns and records of each source a statement can use.
+"""SQL queries: finds the columns and records that a statement can use, so that only those are read.
+
+They come from DuckDB's plan, for each topic and table.
 
 The answer may include too much, never too little: DuckDB still applies every condition, and any
 part of the plan that is not understood selects everything.

@@ -1,4 +1,4 @@
-"""SQL queries: converts the columns of a result to what its writer takes."""
+"""SQL queries: converts a result's columns for its output format, such as text, JSON or Parquet."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SQL queries: finds the statements that may take a topic for the table of the same name.
+"""SQL queries: warns if a statement reads a topic, but may mean an app's table of the same name.
 
 A name means the topic if there is one. That topic has every version of the table's rows, so a sum
 over it differs from the table's.

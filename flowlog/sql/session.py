@@ -1,4 +1,9 @@
-"""SQL queries: `Session` holds DuckDB's connection; a `Query` is one statement with its sources."""
+"""Runs SQL statements on Kafka topics and on the tables of apps, with DuckDB.
+
+`Session` holds DuckDB's connection; a `Query` is one statement with its sources. A topic's columns
+may come from a *sample* of its records, so a statement starts again if it meets other fields or
+types.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""SQL queries: lets a statement run that was written for the stored types of values, such as `id
-like 'a%'` on a UUID.
+"""SQL queries: retries a statement with columns in their *stored* types, such as text for a UUID.
+
+So `id like 'a%'` also works on a field that an app declares as a UUID.
 
 A query must not stop working when an app begins to declare its topic.
 """

@@ -1,4 +1,4 @@
-"""SQL queries: puts sources into DuckDB for one attempt at a statement, and takes them out again."""
+"""SQL queries: exposes topics and tables to DuckDB as views, for one attempt at a statement."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""SQL sink: a session with MySQL or MariaDB that does not depend on the server's defaults."""
+"""SQL sink: a session with MySQL or MariaDB that does not depend on the server's defaults.
+
+A *draft* is the one long transaction in which `flowlog run` or `flowlog dev` writes its results.
+"""
 
 from __future__ import annotations
 

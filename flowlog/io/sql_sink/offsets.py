@@ -1,4 +1,7 @@
-"""SQL sink: a sink's rows in the table `flowlog_offsets`.
+"""SQL sink: stores a sink's Kafka offsets in the database, so that it writes each record once.
+
+They are rows of the table `flowlog_offsets`, and change in the same transaction as the *target*,
+the table that the sink writes.
 
 A row whose `sink` begins with "checksum of" has a `SinkBatch.checksum` in place of an offset. The rows
 of partition -1 are marks, which say something about the whole target. Those of partition -2 name the

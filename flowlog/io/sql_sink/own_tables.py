@@ -1,4 +1,8 @@
-"""SQL sink: the tables that sinks keep beside their targets. They are stored formats."""
+"""SQL sink: defines the bookkeeping tables that it keeps in the user's database.
+
+They hold Kafka offsets, the app's spellings of keys that the database may find equal, and the
+records that wait for a unique value to become free. They are stored formats.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The SQL sink for PostgreSQL: rows go in by COPY. Upserts and deletes go through temporary tables."""
+"""SQL sink. PostgreSQL's dialect: how its tables are inspected, altered and written.
+
+Rows go in by COPY. Upserts and deletes go through temporary tables.
+"""
 
 from __future__ import annotations
 

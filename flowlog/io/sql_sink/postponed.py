@@ -1,4 +1,7 @@
-"""SQL sink: a sink's rows in the table `flowlog_postponed`; see `PostponingWriter`.
+"""SQL sink: stores the records that a unique index refuses for now, so that they can be retried.
+
+They wait in the table `flowlog_postponed` until another row gives up the value; see
+`PostponingWriter`.
 
 Each row repeats its partition's offset. If the two differ, a worker that did not know of the row has
 written since, perhaps a later change of the same key. Such a row is stale, and is never written.

@@ -1,5 +1,7 @@
-"""SQL sink. Replaces the rows of one table within a draft: what happens before the sinks write, and
-afterwards.
+"""SQL sink: replaces the rows that an earlier run has left in a table with the new results.
+
+Before the sinks write, it alters the table to fit them and deletes their offsets. Afterwards it
+deletes the rows that were not written again. All of that happens within a draft.
 
 A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """

@@ -1,5 +1,6 @@
-"""SQL sink: counts the rows that sinks have put into a table, so that the rows of others show as a
-difference.
+"""SQL sink: counts the rows that sinks have put into a table, to detect rows that others have added.
+
+`flowlog run` and `flowlog dev` ask before they replace the rows of a table that has more.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ log: Final = logging.getLogger("flowlog.io")
 
 
 class SkippedChanges(NamedTuple):
-    """The counts of one statement.
+    """The row counts of one statement, which show whether a trigger has dropped a change.
 
     skipped: its changes that the table does not show.
     reported: the rows that the statement has changed itself.

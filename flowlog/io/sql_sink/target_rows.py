@@ -1,4 +1,4 @@
-"""SQL sink: looks at all rows of a sink's table, or deletes them, whatever its columns are."""
+"""SQL sink: counts or deletes all rows of the table that it writes, and finds its primary key."""
 
 from __future__ import annotations
 

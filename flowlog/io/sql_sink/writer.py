@@ -62,7 +62,10 @@ def open_writer(
 
 
 class SqlWriter:
-    """An open sink: a `RepairableWriter`, an `AppendingWriter` and a `PostponingWriter`."""
+    """Writes one sink's batches and offsets to its table, over an open connection.
+
+    It implements the protocols `RepairableWriter`, `AppendingWriter` and `PostponingWriter`.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,6 @@
-"""`fl.io.tail`: assigns read positions to the files of a scan, and classifies the other files.
+"""`fl.io.tail`: decides where to read each file, so that log rotation loses and repeats no lines.
+
+It assigns the stored read positions to the files of a directory scan. Some files get none of them.
 
 Such a file is a copy, a log of its own, none of ours, or a file that a log had and lost between two
 scans. The last takes evidence that the log was rotated; a similar name is not enough.

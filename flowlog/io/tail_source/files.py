@@ -1,4 +1,8 @@
-"""`fl.io.tail`: a log file's identity and content, and the position that is stored for it."""
+"""`fl.io.tail`: a log file's identity and content, and the position that is stored for it.
+
+Content is recognized by *samples*: the last `SAMPLE_BYTES` before an offset. A *packed* file is a
+compressed one.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +87,10 @@ class UnreadableLogError(Exception):
 
 
 class ContentEnd(NamedTuple):
-    """The length after decompression, the last bytes, and whether compression has not finished."""
+    """Where a file's content ends.
+
+    It has the length after decompression, the last bytes, and whether compression has not finished.
+    """
 
     length: int
     sample: bytes
@@ -92,7 +99,9 @@ class ContentEnd(NamedTuple):
 
 @dataclass(eq=False)
 class LogFile:
-    """A file in one state. Scans share the object, and so its samples, until the file changes.
+    """A file on disk, as a directory scan has found it.
+
+    Scans share the object, and so its cached samples, until the file changes.
 
     Attributes:
         resembles: the logs whose rotated file it may be, going by its name alone.

@@ -1,4 +1,4 @@
-"""`fl.io.tail`: the lines of one log file after a position."""
+"""`fl.io.tail`: reads whole lines from one log file, and advances its read position past them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""`fl.io.tail`: finds the file of each position by identity and content, and tells copies from other files.
+"""`fl.io.tail`: finds a partly read file again after rotation has renamed, copied or compressed it.
+
+It matches each position by inode and content, and tells copies from other files.
 
 A *position* is the stored record of how far one file has been read.
 """

@@ -1,4 +1,8 @@
-"""A webhook's requests: they come in on the HTTP server's event loop, and wait for the source's commit."""
+"""`fl.io.webhook`: turns incoming HTTP POST requests into records.
+
+A request comes in on the HTTP server's event loop, and succeeds only once the source has committed
+its record.
+"""
 
 from __future__ import annotations
 

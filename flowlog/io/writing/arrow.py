@@ -1,4 +1,7 @@
-"""Converts a sink's tuples to Arrow tables. A value is stored exactly, or its row is refused."""
+"""Converts rows to Arrow tables, for the Parquet and Iceberg sinks.
+
+A value is stored exactly, or its row is refused.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sink connectors: keeps two keys of a table from sharing one row of a target.
+"""Sink connectors: keeps two keys of an app's table from overwriting one row in the target system.
 
 An app compares keys as bytes, so 10.5 and 10.50 are two keys, and so is one instant in two zones.
 A target compares values. The spelling that comes first owns the target's row until it is deleted.
@@ -75,7 +75,7 @@ def last_changes(changes: Iterable[KeyChange], owners: MutableMapping[str, str])
 
 
 class RememberedOwners:
-    """Keeps the owners in memory, for a target that cannot store them.
+    """Remembers in memory which spelling of a key owns each row, for a target that cannot store that.
 
     It knows only the last keys of one writer.
     """

@@ -1,5 +1,6 @@
-"""Schema registry: parses the schemas of a `State`, finds equal ones, and checks a new one against
-earlier ones.
+"""Schema registry server: checks that a new schema is compatible with a subject's earlier versions.
+
+It also parses the stored schemas, and finds out whether a schema is registered already.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Schema registry: decides which records each changing request writes.
+"""Schema registry server: validates requests to register, delete or configure schemas and subjects.
+
+For each, it decides which records to write to the registry's topic. It does no I/O.
 
 Each function raises RefusedError to refuse.
 """

@@ -1,4 +1,6 @@
-"""Schema registry. Subjects have no ACLs of their own: they follow those of their topics.
+"""Schema registry server: decides who may see or change a subject.
+
+Subjects have no ACLs of their own: they follow those of their topics.
 
 A right on the registry's own topic counts for every subject.
 """

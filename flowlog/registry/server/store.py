@@ -1,4 +1,6 @@
-"""The registry's `State` in a compacted topic of one partition, which any number of servers share.
+"""Schema registry server: keeps the schemas and settings (`State`) in the topic `_schemas`.
+
+It is a compacted topic of one partition, which any number of servers share.
 
 A read first reads the topic to its end. All writers have one transactional id, so a server that begins
 to write fences the one before. What it commits was therefore decided with every earlier record in view.

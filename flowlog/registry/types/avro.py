@@ -1,4 +1,7 @@
-"""Schema registry. Avro: fastavro writes and reads, and Apache's library checks compatibility."""
+"""Schema registry: parses Avro schemas, checks their compatibility, and encodes and decodes values.
+
+fastavro writes and reads, and Apache's library checks compatibility.
+"""
 
 from __future__ import annotations
 

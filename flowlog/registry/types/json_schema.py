@@ -1,5 +1,6 @@
-"""Schema registry: JSON Schema. A `$ref` leads into the schema or to a registered reference, never
-to a URL or a file.
+"""Schema registry: parses JSON Schemas, checks their compatibility, and validates values.
+
+A `$ref` leads into the schema or to a registered reference, never to a URL or a file.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Schema registry. Protobuf: a schema is a .proto file, as text or as the base64 of its `FileDescriptorProto`.
+"""Schema registry: parses Protobuf schemas, checks compatibility, and encodes and decodes messages.
+
+A schema is a .proto file, as text or as the base64 of its `FileDescriptorProto`.
 
 A payload begins with the path to its message among the file's, in zigzag varints:
 

@@ -1,5 +1,6 @@
-"""`flowlog sql --listen`. The start of a connection: TLS, the protocol's version, and the login,
-all as `[http]` sets them.
+"""`flowlog sql --listen`: takes a PostgreSQL client through TLS, version negotiation and login.
+
+The settings are those of the section `[http]` in `flowlog.toml`.
 """
 
 from __future__ import annotations

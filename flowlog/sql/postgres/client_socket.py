@@ -1,5 +1,6 @@
-"""`flowlog sql --listen`. A client's socket: whole messages in, buffered bytes out, and a deadline
-for each wait.
+"""`flowlog sql --listen`: the server's socket to one PostgreSQL client.
+
+It reads whole messages, buffers what it sends, and has a deadline for each wait.
 """
 
 from __future__ import annotations

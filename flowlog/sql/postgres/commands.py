@@ -1,5 +1,6 @@
-"""`flowlog sql --listen`. The statements that need no child: transactions, settings, and what pools
-send to idle connections.
+"""`flowlog sql --listen`: answers PostgreSQL's session statements, such as BEGIN, SET and SHOW.
+
+These, and what connection pools send to idle connections, need no child.
 
 The *child* is the restricted process in which the server runs a query.
 
@@ -81,7 +82,10 @@ class _Savepoint(NamedTuple):
 
 
 class SessionCommands:
-    """A connection's transaction. The methods raise `PgError`."""
+    """Runs one connection's session statements, and tracks its transaction.
+
+    The methods raise `PgError`.
+    """
 
     def __init__(
         self,

@@ -1,5 +1,7 @@
-"""`flowlog sql --listen`. Answers the messages of a client that has logged in: simple queries, and
-extended ones in steps.
+"""`flowlog sql --listen`: serves PostgreSQL's simple and extended query protocols after the login.
+
+Queries run in a *child* process. A result that the client stops fetching is *parked* in a temporary
+file, which frees the child.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""`flowlog sql --listen`: finds the types of the parameters that a client left open, from DuckDB's plans."""
+"""`flowlog sql --listen`: infers the types of a PostgreSQL client's untyped parameters, such as `$1`.
+
+They come from DuckDB's plans.
+"""
 
 from __future__ import annotations
 

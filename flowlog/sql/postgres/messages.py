@@ -1,4 +1,4 @@
-"""`flowlog sql --listen`: the messages of protocol 3.0, as bytes.
+"""`flowlog sql --listen`: encodes and decodes the messages of PostgreSQL's wire protocol 3.0.
 
 Each is a letter, its length in 4 bytes, and its fields.
 """

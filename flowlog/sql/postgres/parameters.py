@@ -1,4 +1,4 @@
-"""`flowlog sql --listen`: binds a client's parameters.
+"""`flowlog sql --listen`: binds the parameters of a PostgreSQL client's prepared statement.
 
 Each `$n` reads a variable of DuckDB, to which the value is bound. So no value is ever part of a
 statement's text, and yet the plan has constants, from which `needs` narrows what is read.

@@ -1,4 +1,6 @@
-"""`flowlog sql --listen`: the result of a running statement, which a client may fetch in parts.
+"""`flowlog sql --listen`: sends a query's result to a PostgreSQL client, which may fetch it in parts.
+
+PostgreSQL calls such a running statement a *portal*.
 
 The *child* is the restricted process in which the server runs a query.
 """

@@ -17,7 +17,7 @@ from .variables import is_postgres
 
 @dataclass(frozen=True, slots=True)
 class StatementRequest:
-    """One statement.
+    """A PostgreSQL client's statement, with its parameters and settings, for the child to run.
 
     parameter_types: an OID for each parameter, or 0 if the statement is to decide.
     values: each as the client sent it, and whether it is binary. None asks only for the heading.

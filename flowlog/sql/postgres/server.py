@@ -1,5 +1,6 @@
-"""`flowlog sql --listen`: accepts clients, each in a thread, and sends their statements to a pool
-of locked children.
+"""`flowlog sql --listen`: a server through which PostgreSQL clients query topics and tables.
+
+It serves each client in a thread, and sends the statements to a pool of locked children.
 
 A *locked child* is a child process that runs queries within limits, with no access to files.
 """

@@ -1,7 +1,7 @@
 """`flowlog sql --listen`: translates a query of the catalogue, which clients write in PostgreSQL's
 dialect, for DuckDB.
 
-A query of topics and tables is never translated. The locked session checks the translation like
+A query of topics and tables is not translated here. The locked session checks the translation like
 any other statement.
 
 DuckDB's own `pg_catalog` lacks tables that psql reads, and would list only the topics that are

@@ -1,4 +1,7 @@
-"""`flowlog sql --listen`. Reads the statements that wrap a query: COPY TO STDOUT, and those of cursors."""
+"""`flowlog sql --listen`: parses PostgreSQL's COPY TO STDOUT, DECLARE CURSOR and FETCH.
+
+It also encodes the rows of a COPY as text, CSV or binary.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flowlog sql --listen`: the settings of a connection.
+"""`flowlog sql --listen`: a PostgreSQL client's session settings, as used by SET and SHOW.
 
 A value that would change answers is applied, or else refused.
 """

@@ -100,7 +100,7 @@ class Graph(Struct, frozen=True):
 
 
 class StepReport(Struct, frozen=True):
-    """One step, over all tasks. Reading a topic is a step with that topic's name.
+    """One step's counts and times, over all tasks. Reading a topic is a step with that topic's name.
 
     outcomes: "processed" counts the records that it got. "late", "set_aside", "dropped", "unmatched",
         "skipped" and "dead_letters" count those that it left out; they are absent while zero.
@@ -117,7 +117,7 @@ class StepReport(Struct, frozen=True):
 
 
 class CallsReport(Struct, frozen=True):
-    """A step that has open calls, waiting records or a pause.
+    """The calls of an async or threaded step, if it has running calls, waiting records or a pause.
 
     waiting: the records that it has taken and not finished. Once committed, they are in no lag.
     waited_s: for how long this worker has had the first of them.

@@ -39,7 +39,7 @@ class WorkerActivity(Struct, frozen=True):
 
 
 class StepActivity(Struct, frozen=True):
-    """One step, over all workers that answered. See `StepReport`.
+    """One step's counts and rates, over all workers that answered. See `StepReport`.
 
     rates: by outcome, in records per second; empty without an earlier reading.
     busy_share: from 0 to 1, on the worker where it is highest; None without an earlier reading.
@@ -63,7 +63,7 @@ class ConnectorActivity(ConnectorStatus, kw_only=True):
 
 
 class AppActivity(Struct, frozen=True):
-    """One app. Its tasks, commits and rebalances are in the workers' reports.
+    """The monitoring summary of one app. Its tasks, commits and rebalances are in the workers' reports.
 
     graph: empty if no worker answered.
     topic_rates: records per second read of each topic; empty without an earlier reading.

@@ -1,4 +1,7 @@
-"""Aggregates by name: `fl.agg(n=fl.count(), mean=fl.mean("ms"), p95=fl.quantile("ms", 0.95))`.
+"""The built-in aggregates, such as `fl.sum`, and the generator of the code that computes them.
+
+`fl.agg` combines them as named *columns*:
+`fl.agg(n=fl.count(), mean=fl.mean("ms"), p95=fl.quantile("ms", 0.95))`.
 
 An aggregation's state is plain data; its result is computed from the state when it is emitted or
 queried. One function is generated for all columns, so that a record costs one call, and another for

@@ -1,4 +1,4 @@
-"""Sums of a table's rows, from which any value can be subtracted again.
+"""Keeps `fl.sum` and `fl.mean` over a table exact when updated or deleted rows are subtracted.
 
 Plain addition forgets: a large float swallows the small ones, and a NaN or an infinity all of them.
 """

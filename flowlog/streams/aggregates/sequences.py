@@ -66,7 +66,9 @@ class Lag:
 
 
 class _Frame:
-    """A key's records from number `first` on and below `end`, as a queue made of two stacks.
+    """A sliding window over one key's records (a *frame*, as in SQL), with their aggregate.
+
+    It holds the records from number `first` on and below `end`, as a queue made of two stacks.
 
     From `middle` on, an entry has the aggregate of one record, and `back` that of all these records.
     Before `middle`, an entry has the aggregate of its record and all later ones up to `middle`. So a

@@ -1,4 +1,7 @@
-"""`app.source(...)` and `stream.to(sink)`: a connector always stands between a topic and the outside."""
+"""Implements `app.source(...)` and `stream.to(sink)`, which add connectors to an app.
+
+A source always writes to a topic, and a sink always reads from one.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The `@app.cron` decorator: an empty topic of one partition, a clock, and an ordinary step.
+"""The `@app.cron` decorator, which calls a function on a schedule, on one of the app's workers.
+
+It adds an empty topic of one partition, a clock, and an ordinary step.
 
 The worker that is assigned the partition runs the clock.
 """

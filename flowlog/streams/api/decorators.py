@@ -1,4 +1,7 @@
-"""The `@app.stream` and `@app.table` decorators.
+"""The `@app.stream` and `@app.table` decorators, which add a user's function to the app's graph.
+
+A table's function is a *fold*: it takes a key's state and a value, and returns the next state. The
+tables of `count`, `agg=` and `to_table` are added here too.
 
 The overloads tell a type checker the result type for each form of function; at run time there is
 one implementation.

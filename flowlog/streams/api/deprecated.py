@@ -1,4 +1,7 @@
-"""Deprecated forms of the streams API, which keep the programs of every release working."""
+"""Deprecated forms of the streams API, which keep the programs of every release working.
+
+Chiefly, `table.by(...)` may still feed steps that cannot subtract a changed row.
+"""
 
 from __future__ import annotations
 
@@ -144,7 +147,7 @@ def _checking_repeats(node: FoldNode, table: str) -> Callable[..., Any]:
 
 
 class _WithoutSend:
-    """The `fl.Ctx` of a trial call."""
+    """An `fl.Ctx` that sends nothing, for the extra call that tests whether a row would count twice."""
 
     def __init__(self, context: Any) -> None:
         self._context = context

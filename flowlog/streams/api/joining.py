@@ -1,4 +1,7 @@
-"""The `@app.join` decorator."""
+"""The `@app.join` decorator: checks a join of streams or tables, and adds its steps to the graph.
+
+Joins of two tables by any fields are in `row_joins`.
+"""
 
 from __future__ import annotations
 

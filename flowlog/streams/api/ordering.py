@@ -47,7 +47,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Ordered:
-    """A stream, and the options that all these methods share. Each method adds steps to it."""
+    """Adds the steps of `in_order`, `distinct`, `lag`, `rolling` or `count_windows` to a stream.
+
+    Its fields are the stream, and the options that these methods share.
+    """
 
     app: AppCore
     parent: Node

@@ -27,7 +27,7 @@ reported under the step's `on_error`, and the row goes no further. A worker refu
 function. For what the code does not show, such as a generated function's constants, set the node's `own_wiring`.
 A `map_rows` that leads only to `rows_table`, with keys that do not come from the row, is called once.
 
-**Backfills.** Set `backfill` on the first stores behind the tables; the later ones follow. The steps between
+**Backfills.** Set `backfill` on the first stores after the tables; the later ones follow. The steps between
 a table and such a store must serve no other store.
 
 For example, the table's row with the key 7 moves from Rome to Oslo, and `table_rows` groups by

@@ -1,4 +1,7 @@
-"""What `by=`, `on=` and their like take: the name of a field, several names, or a function of the value."""
+"""Turns the argument of `by=`, `on=` and their like into a function of a record's value.
+
+Such a *selector* is the name of a field, several names, or already a function.
+"""
 
 from __future__ import annotations
 

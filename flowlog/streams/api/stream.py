@@ -1,4 +1,8 @@
-"""`Stream` and `Topic`: the chainable API. Every method adds a step to the app's graph."""
+"""`Stream` and `Topic`: the chainable API, with methods such as `filter`, `map` and `to`.
+
+Most methods add a step to the app's graph. The others send or subscribe to records, or read a run's
+results.
+"""
 
 from __future__ import annotations
 
@@ -79,7 +83,7 @@ Output: TypeAlias = "str | Topic[Any, Any] | Sink"
 
 
 class StreamLike(Generic[K, V]):
-    """Anything that records come from."""
+    """The base of streams, topics and tables: anything that a step can read records from."""
 
     _app: AppCore
     _is_table: ClassVar[bool] = False
@@ -309,7 +313,7 @@ class StreamLike(Generic[K, V]):
 
 
 class Mergeable(StreamLike[K, V]):
-    """A stream that can be merged with others; tables cannot, only their changes."""
+    """The methods that streams and topics have and tables lack, such as `merge` and `in_order`."""
 
     def merge(self, *others: str | StreamLike[K, V], name: str | None = None) -> Stream[K, V]:
         """The records of this stream and of others, in the order in which they come.

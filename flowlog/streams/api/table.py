@@ -1,4 +1,4 @@
-"""`Table` and `WindowedTable`: state per key that can be read, queried and joined."""
+"""`Table`, `WindowedTable` and `GlobalTable`: state per key that can be read, queried and joined."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""PostgreSQL dialect: the allowed casts, and the type in which PostgreSQL combines several values."""
+"""Translates PostgreSQL's casts to DuckDB's SQL, and finds the common type of several values."""
 
 from __future__ import annotations
 

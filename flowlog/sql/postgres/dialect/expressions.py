@@ -1,4 +1,4 @@
-"""PostgreSQL dialect: translates an expression, and gives it PostgreSQL's type and column name."""
+"""Translates a PostgreSQL expression to DuckDB's SQL, with PostgreSQL's type and column name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""PostgreSQL dialect: reads a literal as a value of a type.
+"""Translates a literal in a PostgreSQL query to a typed constant in DuckDB's SQL.
 
 Only the spellings that are certain are accepted.
 """

@@ -1,4 +1,7 @@
-"""PostgreSQL dialect: parses a query with SQLGlot, and refuses all syntax that is not listed here."""
+"""Parses a PostgreSQL query with SQLGlot, for its translation to DuckDB's SQL.
+
+It refuses all syntax that is not listed here.
+"""
 
 from __future__ import annotations
 

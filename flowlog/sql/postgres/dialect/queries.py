@@ -1,4 +1,4 @@
-"""PostgreSQL dialect. Translates a query: its tables, joins, groups, order and set operations.
+"""Translates a PostgreSQL query to DuckDB's SQL: its tables, joins, groups, order and set operations.
 
 Every table and column gets a new name, and every name is resolved here. So DuckDB's own rules,
 which ignore case and let an alias stand anywhere, never decide what a name means.

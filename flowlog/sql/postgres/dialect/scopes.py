@@ -1,4 +1,4 @@
-"""PostgreSQL dialect: resolves the names in a query."""
+"""Resolves table and column names while a PostgreSQL query is translated to DuckDB's SQL."""
 
 from __future__ import annotations
 

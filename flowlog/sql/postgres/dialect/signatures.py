@@ -1,4 +1,6 @@
-"""PostgreSQL dialect: the allowed functions and operators, and PostgreSQL's choice among those of one name.
+"""PostgreSQL's supported functions and operators, each with its translation to DuckDB's SQL.
+
+`choose` resolves overloads as PostgreSQL does.
 
 Where PostgreSQL has a form that is missing here, a wider one must not take its place: that would
 change the result's type. Such forms are listed as refused.

@@ -1,5 +1,8 @@
-"""PostgreSQL dialect: runs the translation for a statement of a session, with the types that DuckDB
-has for its inputs.
+"""The entry point for translating a client's statement from PostgreSQL's SQL to DuckDB's.
+
+It supplies the types of the tables and parameters, caches translations, and rewords DuckDB's
+errors. A topic's columns may come from a *sample* of its records; if they do not fit, it reads
+more.
 """
 
 from __future__ import annotations

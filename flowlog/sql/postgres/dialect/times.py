@@ -1,4 +1,4 @@
-"""PostgreSQL dialect: PostgreSQL's functions of dates, times and intervals.
+"""Translates PostgreSQL's functions of dates, times and intervals to DuckDB's SQL.
 
 The session has the client's time zone.
 """

@@ -1,6 +1,4 @@
-"""PostgreSQL dialect: a translated expression with its type, and the pieces of SQL that all
-translations use.
-"""
+"""The building blocks for translating PostgreSQL's SQL to DuckDB's: typed expressions and templates."""
 
 from __future__ import annotations
 
@@ -23,7 +21,9 @@ _REPEATED_MAX: Final = 200  # characters
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """An expression. `sql` can be the operand of any operator.
+    """An expression in DuckDB's SQL, with its PostgreSQL type.
+
+    `sql` can be the operand of any operator.
 
     type: the name in `pg_type`. That of an array starts with an underscore.
     scale: the decimals of a numeric, or of an array's numerics, in DuckDB.
@@ -58,7 +58,10 @@ def unsupported(what: str, hint: str = "") -> PgError:
 
 
 class UnsupportedTypesError(PgError):
-    """A function or a cast is not supported for these types, which may be those of a sample."""
+    """A function or a cast is not supported for these types.
+
+    They may be inferred from only some of a topic's records, so reading more may help.
+    """
 
     def __init__(self, what: str, hint: str) -> None:
         super().__init__(SqlState.NOT_SUPPORTED, f"{what} is not supported", hint)
