@@ -1,4 +1,7 @@
-"""The version of what apps store: commits, definitions, changelogs, marks, small logs and local stores.
+"""Version numbers of stored data, so that no release misreads what a later one has written.
+
+They cover commit metadata, app definitions, changelogs, watermark records (marks), control logs and
+local stores.
 
 Data without a number has format 2, except the commits that `first_format` recognizes. A release that
 changes any of these formats raises `FORMAT`, and adds a migration to `control/startup/upgrade`. A new

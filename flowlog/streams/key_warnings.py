@@ -74,7 +74,7 @@ class KeySpellings:
 
 
 class SpellingCheck:
-    """Checks the first keys of a topic."""
+    """Warns if a topic's first keys are not encoded as their declared type would encode them."""
 
     def __init__(self, topic: Topic[Any, Any]) -> None:
         self._topic = topic.name
@@ -216,7 +216,7 @@ class JoinKeys:
 
 
 class MissedKeys:
-    """Compares the keys that a global table does not have with those that it has."""
+    """Warns if lookups in a global table miss because their keys are spelled differently."""
 
     def __init__(self, step: str, table: str) -> None:
         self._keys = JoinKeys(step, "a record", table)

@@ -1,6 +1,8 @@
 """Kafka's default partitioner: murmur2 of the key's bytes, as Java clients and librdkafka's
 `murmur2_random` do it, so that everybody finds a key in the same partition.
 
+It also has CRC-32, librdkafka's default, for topics whose producers use that.
+
 Source: `Utils.murmur2` in apache/kafka, clients.
 """
 

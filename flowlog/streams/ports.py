@@ -64,7 +64,7 @@ class Committed:
 
 @dataclass(frozen=True, slots=True)
 class GroupTerms:
-    """What a member asks of its group.
+    """The subscription with which a consumer joins its group: topics, assignment and start offsets.
 
     together: the sets of topics whose partitions of one number must go to one member.
     tables: topics in which only a task's own commit counts, whatever offset a tool has set.
@@ -123,7 +123,7 @@ class SendError(FlowlogError):
 
 
 class Background(Protocol):
-    """`Work` that has been started."""
+    """A handle to wake or wait for background work that `Transport.start` has begun."""
 
     def wake(self) -> None:
         """End its current pause, or else its next one."""
@@ -226,7 +226,10 @@ class GroupInput(Protocol):
 
 
 class SignedRows(Sequence[OutRow]):
-    """Rows with a signature after each value. A sender that knows this class need not copy them."""
+    """Rows whose values get a *signature*: a suffix that names the task which writes them.
+
+    A sender that knows this class need not copy them.
+    """
 
     def __init__(self, unsigned: Sequence[OutRow], signature: bytes) -> None:
         self.unsigned, self.signature = unsigned, signature
@@ -243,7 +246,7 @@ class SignedRows(Sequence[OutRow]):
 
 
 class Sender(Protocol):
-    """Where rows go."""
+    """A producer: writes records (rows) to topics."""
 
     def send(
         self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
@@ -290,7 +293,7 @@ class Output(Sender, Protocol):
 
 
 class AdminTransaction(Protocol):
-    """Records, and the offsets of a group without members."""
+    """A command's transaction: writes records together with the offsets of a group without members."""
 
     def write(self, part: Partition, *rows: OutRow) -> None: ...
 
@@ -416,7 +419,7 @@ class Admin(LogAccess, Protocol):
 
 
 class Transport(Protocol):
-    """One worker's way to a cluster, and its machine."""
+    """Opens one worker's consumers, producers and admin clients, and provides its clock and threads."""
 
     @property
     def settings(self) -> ClientSettings:

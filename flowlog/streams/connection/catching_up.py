@@ -5,7 +5,8 @@ app's own inputs, so their ends are the next round's. A loop ends when a round f
 or only the results of later input; see `loops`.
 
 A *history* is the old records, in any order, that a source with `history=True` begins with. A *resync*
-has the tasks write a table's rows to its outputs again.
+has the tasks write a table's rows to its outputs again. A *walk* is a scan of a table's stored rows,
+to migrate them or to fill a new table.
 """
 
 from __future__ import annotations

@@ -3,6 +3,7 @@
 The blocking methods come first; async ones wrap them.
 
 An event's *era* is the number of its key's last erasure by `flowlog app forget` before it, or 0.
+An *outcome* is the record with which a worker answers a command.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Streams a table's changes to HTTP clients as server-sent events; `http_routes` describes them.
 
 A *feed* is one client's subscription to changes.
+Its start is *pinned* once the offsets from which it reads are fixed.
 """
 
 from __future__ import annotations

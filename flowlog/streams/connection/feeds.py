@@ -3,6 +3,7 @@
 A background consumer thread, the follower, fetches batches, and the feed yields their items.
 
 Only a few batches are buffered. A slow reader pauses its follower and misses nothing.
+A feed's start is *pinned* once the offsets from which it reads are fixed.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Chunk(NamedTuple):
 
 
 class Source(Protocol):
-    """What a feed reads."""
+    """What a feed reads: a topic, where to start in it, and which records to pass on."""
 
     topic: str
     behind_max_ms: float

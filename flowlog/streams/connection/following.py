@@ -1,4 +1,7 @@
-"""`Follower`: a thread that reads some topics and hands their committed records to a function."""
+"""The background consumer thread (`Follower`) of subscriptions such as `topic.subscribe`.
+
+It polls a consumer, the `Cursor`, and hands the committed records to a callback.
+"""
 
 from __future__ import annotations
 

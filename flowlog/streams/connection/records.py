@@ -1,4 +1,4 @@
-"""What `send` returns and `subscribe` yields."""
+"""The types that `topic.send` returns and `topic.subscribe` yields."""
 
 from __future__ import annotations
 

@@ -28,7 +28,10 @@ def timed_topics(topology: Topology) -> set[str]:
 
 
 class Settling:
-    """Follows the readers of some topics, from when they have committed the offsets `passed`."""
+    """Tracks whether the tasks that read some topics have brought event time up to their input.
+
+    It is created once they have committed the offsets `passed`.
+    """
 
     def __init__(
         self, admin: Admin, topology: Topology, topics: Collection[str], passed: Offsets

@@ -1,4 +1,6 @@
-"""The data behind `topic.subscribe` and `table.changes`: a topic's records, or a table's changelog.
+"""Selects and decodes the records that `topic.subscribe` and `table.changes` yield.
+
+These subscriptions, or *feeds*, read a topic or a table's changelog.
 
 A *pane* is a key's partial aggregate for a slice of time that overlapping windows share.
 """

@@ -1,4 +1,6 @@
-"""A sink whose rows `flowlog dev` and `flowlog run` can replace, when the app computes its results again.
+"""The protocols for sinks whose rows `flowlog dev` and `flowlog run` replace after an edit.
+
+The recomputed results go to a *draft*, which hides them until all are written.
 
 A sink's *target* is the table, file or other system that it writes to.
 """

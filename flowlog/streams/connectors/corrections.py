@@ -44,7 +44,10 @@ class CorrectedSource(Protocol):
 
 
 class TableChange(NamedTuple):
-    """The records that give a table other rows. `key_count`: how many rows the table has before."""
+    """The updates and deletes that make a table match its source's files.
+
+    `key_count`: how many rows the table has before.
+    """
 
     updates: Sequence[Any]
     deletes: Sequence[Any]

@@ -1,4 +1,7 @@
-"""A user's generator function as a source. It takes the last position, and yields (value, position)."""
+"""Makes a source connector of a user's generator function.
+
+The function yields (value, position). It gets the last committed position, and resumes from there.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""What a source or a sink implements. Their methods block, and run in a thread of their own.
+"""The interfaces of source and sink connectors, which link topics with other systems.
+
+Their methods block, and run in a thread of their own.
 
 A worker retries a connector that raises, with growing pauses, and opens it anew for that. It stops
 only for a `ConnectorError`, and for the exceptions of a faulty program, such as `TypeError`.

@@ -1,7 +1,7 @@
 """Gives changelog and repartition topics small segments.
 
 Brokers neither compact nor delete the newest segment, so with their default of 1 GiB a restore would
-read every change of the last week. The limit is in bytes: one in time would go by event times, and
+read every change of the last week. The limit is in bytes: one in time would use event times, and
 make a segment for each hour of a history that is replayed.
 """
 

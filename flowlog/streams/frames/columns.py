@@ -38,7 +38,7 @@ def is_untyped(serde: Serde[Any]) -> bool:
 
 
 class _Declared:
-    """The codec of a declared type, and the way between its values and those that the codec takes."""
+    """The Arrow codec for a type annotation, with the conversion of its objects to and from it."""
 
     def __init__(self, annotation: Any) -> None:
         self._annotation, self._type = annotation, describe(annotation)

@@ -1,4 +1,7 @@
-"""`fl.retry`, and the `@app.stream` options for functions that run beside the worker's main loop."""
+"""`fl.retry`, and the `@app.stream` options for concurrency, timeouts, rate limits and batching.
+
+They apply to functions that run in a pool, beside the worker's main loop.
+"""
 
 from __future__ import annotations
 

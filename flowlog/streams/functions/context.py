@@ -47,7 +47,7 @@ class TakesCommands(Protocol):
 
 
 class Ids(Protocol):
-    """The source of `ctx.id`; see `runtime.tasks.record_ids.RecordIds`."""
+    """Generates `ctx.id`, a record's idempotency key; see `runtime.tasks.record_ids.RecordIds`."""
 
     def next_number(self, message: Any) -> int: ...
 

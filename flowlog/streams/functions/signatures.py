@@ -1,4 +1,4 @@
-"""Inspects a user's function once: its form and its annotations."""
+"""Reads a user function's signature, to learn how to call it and which types it takes and returns."""
 
 from __future__ import annotations
 

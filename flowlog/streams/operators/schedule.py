@@ -30,7 +30,7 @@ _ENTRY_BYTES: Final = 250
 
 
 class Schedule(Operator):
-    """One partition of a schedule, with its own store."""
+    """One partition's deadlines, in the order in which they fall due. It has its own store."""
 
     cache_scale = 10
 

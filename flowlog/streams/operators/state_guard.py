@@ -48,7 +48,7 @@ _FOLDED: Final = Folded()
 
 
 class StateGuard:
-    """Guards the states of one operator."""
+    """Keeps encoded copies of one operator's states, and restores them after a failed call."""
 
     def __init__(self, serde: Serde[Any]) -> None:
         self._encode = serde.encode

@@ -1,5 +1,7 @@
 """The end offsets of one partition over time, which say when its records were written.
 
+A task needs that to tell an idle partition from one whose records have not been fetched yet.
+
 That the client reports the end of a partition does not prove that there is nothing more. The worker
 may have been frozen since, the leader may be silent, and an open transaction hides all records after
 it. So only a leader's answer counts, and only for the moment at which it was asked.

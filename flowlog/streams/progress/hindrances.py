@@ -1,4 +1,8 @@
-"""Diagnostics for event time: explains which input a task waits for, and why a record was late."""
+"""Diagnostics for event time: explains which input a task waits for, and why a record was late.
+
+A *writer* is an upstream task that writes one of the task's repartition topics. A partition is
+*silent* once it has had no records for the app's `wait`, so that event time moves on without it.
+"""
 
 from __future__ import annotations
 

@@ -42,7 +42,10 @@ class TimeRules:
 
 
 class Horizon:
-    """Decides which times may move one clock. `stream_ms` is -1 while the stream has no time."""
+    """Decides which timestamps may advance one stream's event time.
+
+    `stream_ms` is -1 while the stream has no time.
+    """
 
     def __init__(self, rules: TimeRules) -> None:
         self._rules = rules

@@ -24,7 +24,7 @@ _WAITS_LONG: Final = (
 class Idleness:
     """Measures for how long one task has had no input.
 
-    Times in ms are on the clock that `idle_close` goes by.
+    Times in ms are on the clock that `idle_close` uses; see `clock_ms`.
     """
 
     def __init__(self, plan: IdleClose, inputs: AllInputs, upstream: Upstream) -> None:

@@ -255,7 +255,7 @@ class InputTopic:
 
 
 class Inputs:
-    """All inputs of one task."""
+    """The input buffers of one task. It chooses which topic's messages are processed next."""
 
     def __init__(self, topics: Sequence[InputTopic], arrival_s: float = 0.0) -> None:
         """`arrival_s`: see `Timing`."""
@@ -417,7 +417,10 @@ class Inputs:
 
 
 class UnorderedInputs(Inputs):
-    """The topics of an aggregate. Its own events and outcomes go first, and no topic waits for another."""
+    """The input buffers of an event-sourced `app.aggregate`, which are not ordered by time.
+
+    Its own events and outcomes go before commands, and no topic waits for another.
+    """
 
     def take(self, limit: int, allowed: Allowed | None = None) -> tuple[str, Sequence[Any]] | None:
         for topic in self.topics:

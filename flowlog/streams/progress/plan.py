@@ -67,7 +67,7 @@ class WrittenTopic:
     reports_progress: its marks also say how far the task has read, for readers that sort by time.
     loop_inputs: the inputs that its marks must not wait for, as they may wait for these marks.
     is_in_loop: readers expect a new mark of a writer that is behind them, so they need its exact time.
-    has_own_clock: its holders go by the time without `loop_inputs`, and its readers wait for them.
+    has_own_clock: its holders use the time without `loop_inputs`, and its readers wait for them.
     """
 
     name: str
@@ -85,14 +85,14 @@ class WrittenTopic:
 
 @dataclass(frozen=True, slots=True)
 class IdleClose:
-    """The task's steps with `idle_close`.
+    """The task's steps with `idle_close`, which closes their windows when input stops.
 
     waits_ms: how long each waits.
     lookups: the topics whose updates do not keep their windows open.
     holders: for each, the topics whose writers may hold results back, with the name of a step that
         holds them and has no `idle_close`, or "".
     total_ms: by then every `idle_close` of the app is due, even one after the other.
-    own_clocks: those that do not go by stream time; see `WrittenTopic.has_own_clock`.
+    own_clocks: those that do not use stream time; see `WrittenTopic.has_own_clock`.
     """
 
     waits_ms: Mapping[str, int]
@@ -104,7 +104,7 @@ class IdleClose:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A task's place in the app; see `plan_progress`.
+    """What event-time tracking needs to know of a task's topics and steps; see `plan_progress`.
 
     follows_marks: its stream time comes from marks, not from the timestamps of records.
     needs_time: one of its steps, or one downstream, depends on time.
@@ -113,7 +113,7 @@ class Plan:
     tables: the inputs that move no time.
     lookups: those of them whose rows are only looked up, so readers need not hear of them.
     reach_ms: a record that is further behind its own partition is late for all steps that it reaches.
-    has_join_time: one of its steps goes by `JoinTime`.
+    has_join_time: one of its steps is a join that expires rows by `JoinTime`.
     """
 
     task: TaskName

@@ -1,6 +1,7 @@
 """Idle-partition detection: samples a task's input for the activity and delay of its producers.
 
-`Producers` keeps the findings.
+`Producers` keeps the findings. Only *useful* records count as activity: those whose event time is
+readable, not far in the future, and not late for all steps.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ MEASURE_S: Final = 1.0
 
 
 class ProducerWatch:
-    """Follows one input that moves time and is not a repartition topic."""
+    """Watches the producers of one input that advances event time and is no repartition topic."""
 
     def __init__(
         self, topic: InputTopic, timing: Timing, reach_ms: int, wall_clock: Callable[[], int]

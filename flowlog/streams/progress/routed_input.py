@@ -1,6 +1,7 @@
 """Reads input that is rerouted by key after an app has been repartitioned.
 
 An internal topic, the routed topic, carries the input's records to the tasks that have their keys.
+The task that copies them there is the *router*.
 
 The steps see each record as it was in the input, so `ctx.id`, dead letters and failures name its place
 there. In the routed topic its timestamp is its event time, a missing key is empty, and its value is:

@@ -1,4 +1,7 @@
-"""Estimates the bytes in a task's buffer of fetched records, from a sample of each batch."""
+"""Estimates the bytes in a task's buffer of fetched records, from a sample of each batch.
+
+The buffer's limits shrink with large records, so that its memory stays bounded.
+"""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ NOTHING_DUE: Final = Due(None, ())
 
 
 class TaskProgress:
-    """Applies all rules about time to one task."""
+    """Advances one task's stream time, and reports it in marks and commits."""
 
     def __init__(
         self,

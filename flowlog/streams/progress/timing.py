@@ -1,4 +1,7 @@
-"""The timeouts and intervals of event-time tracking. All concern producers or brokers, not workers."""
+"""The timeouts and intervals of event-time tracking.
+
+Those that can change a result allow for slow producers or brokers, never for slow workers.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Tracks how far the upstream tasks are, which write the repartition topics that a task reads.
 
-It goes by their watermark records (marks) and their committed offsets.
+It learns that from their watermark records (marks) and their committed offsets.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from .owners import Owners
 
 
 class QueryClient:
-    """A stand-in for the worker in `RoutedTables`; has no tasks or stores."""
+    """A stand-in for a worker without tasks or stores, so `RoutedTables` sends all queries to others."""
 
     own_address = ""
 

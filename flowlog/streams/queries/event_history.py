@@ -60,7 +60,7 @@ class HistoryEntry:
 
 
 class EventHistory:
-    """The events of one aggregate. Any thread may use it."""
+    """Reads one aggregate's events by key, and replays them to past states. Any thread may use it."""
 
     def __init__(
         self,

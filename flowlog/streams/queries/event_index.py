@@ -1,5 +1,7 @@
 """Event sourcing: a local index from each key to the offsets of its events, for one partition.
 
+With it, reading a key's history needs no scan of the whole partition.
+
     hash of the key, 16 bytes | version, uint64 | offset, uint64  ->  era, as decimal text
     the empty key                                                 ->  `LastEvent`, as msgpack
 
@@ -47,7 +49,7 @@ class LastEvent(NamedTuple):
 
 
 class EventPlaces(msgspec.Struct, frozen=True):
-    """Some of a key's entries, in the order of their versions.
+    """One page of a key's index entries, in the order of their versions.
 
     entries: the offset and the era of each event.
     next: where to resume; None if there are no more.

@@ -1,4 +1,6 @@
-"""The guards against results that would be written twice. Every worker passes them, however it starts.
+"""Start checks that keep a worker from duplicating rows that the app's sinks wrote earlier.
+
+They apply to every worker, however it is started.
 
 A sink's id names its topic. On another cluster or data folder, the sink therefore finds no offsets in
 its target, and begins at the start. `flowlog dev` and `flowlog run` may replace the earlier rows: their

@@ -1,4 +1,6 @@
-"""Refuses to compute new state from a topic whose old records are deleted, or in the wrong partitions.
+"""Refuses to compute new state from a topic whose old records would give wrong results.
+
+They may be deleted, in the wrong partitions, or a history that is no longer declared as one.
 
 A *history* is the old records, in any order, that a source with `history=True` begins with.
 """

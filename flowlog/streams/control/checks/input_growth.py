@@ -1,6 +1,9 @@
 """Finds out whether a topic had fewer partitions when its oldest records were written.
 
-Brokers do not record that, so it compares the keys of these records with the usual partitioners.
+If so, a key may be in two partitions, and state computed from the topic would be split between tasks.
+
+Brokers do not record such a growth, so it compares the keys of these records with the usual
+partitioners.
 Where that cannot decide, it searches the whole topic for a key that has two partitions.
 
 That search runs only before a backfill, a rebuild or a reset, which read the topic anyway. At the

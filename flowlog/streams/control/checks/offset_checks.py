@@ -1,5 +1,6 @@
 """Compares an app's offsets with its topics: would records be skipped, or count twice?
 
+It also warns of records that retention or compaction has removed from inputs and outputs.
 These checks ask the cluster. `start_checks` has those that need only the inventory.
 
 The *inventory* is what the app has on its cluster: its commits and its topics.

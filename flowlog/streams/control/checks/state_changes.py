@@ -1,4 +1,6 @@
-"""What new code does with stored rows, and whether it can read the app's old records. All of it is pure.
+"""Checks whether new code can migrate an app's stored rows, and read its old records and events.
+
+It also tells which migrations are unfinished. It does no I/O.
 
 A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table.
 """

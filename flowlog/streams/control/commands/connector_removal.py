@@ -1,4 +1,8 @@
-"""Removes what a source or a sink keeps, and stops a removed connector from going on with a gap."""
+"""`flowlog source remove` and `sink remove`: delete a connector's own resources.
+
+Examples are a replication slot and a consumer group. A removed connector may have missed records,
+so this also keeps it from starting again before a resync.
+"""
 
 from __future__ import annotations
 

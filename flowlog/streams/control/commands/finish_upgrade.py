@@ -1,4 +1,7 @@
-"""`flowlog app finish-upgrade`: the user declares that no worker of an earlier release will return."""
+"""`flowlog app finish-upgrade`: the user declares that no worker of an earlier release will return.
+
+Upgraded workers then stop waiting, and begin to write formats that such a worker cannot read.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a reset does to an app's sinks.
+"""For `flowlog app reset`: deletes the rows that an app's tables have written to their sinks.
 
 A table's sink gets a delete for each row before the changelog goes. Afterwards nothing would tell which
 rows the app no longer computes.

@@ -55,7 +55,7 @@ class SinkRepairFacts:
     erased_ends: the topic's end offsets after each erasure in the sink's table.
     referring: the tables that have foreign keys to the target.
     was_absent: the code that the workers ran last does not have this table's sink.
-    has_earlier_rows: see `has_rows_of_other_data`.
+    has_earlier_rows: the app has appended to the target from another cluster or data folder.
     """
 
     sink: DeclaredSink

@@ -22,7 +22,7 @@ from .control_log import ControlLog
 
 
 class VersionLog(ControlLog[Versions]):
-    """The log of an app's versions. `stored.versions` says what its entries mean."""
+    """The log of which version of an app is live, and which is being built; see `stored.versions`."""
 
     def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
         """`app`: the name without a version."""

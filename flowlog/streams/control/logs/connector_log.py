@@ -1,6 +1,7 @@
-"""The log of the rare events in the life of an app's connectors. A stored format.
+"""The topic in which workers and commands record resyncs, removals and other connector events.
 
-All versions of the app share it, and a reset keeps it. It is created with its first entry.
+This is a stored format. All versions of the app share the topic, and a reset keeps it.
+It is created with its first entry.
 
 A *history* is the old records, in any order, that a source with `history=True` begins with. A *resync*
 is a repair by the user: a source takes a new snapshot, or a sink's target is written anew. A target's

@@ -1,4 +1,7 @@
-"""A topic of one partition that keeps its few records forever; workers agree through their order."""
+"""Reads and writes *control logs*, the topics through which workers and commands coordinate.
+
+Each has one partition and keeps its few records forever, so all readers see the same order.
+"""
 
 from __future__ import annotations
 

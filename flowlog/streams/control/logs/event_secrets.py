@@ -1,6 +1,7 @@
 """Reads and destroys the secrets that encrypt the events of an erasable `app.aggregate`.
 
 Without its secret, a key's events cannot be read. `sealed_events` has the format.
+A key has one secret for each *era*: the number of its last erasure by `flowlog app forget`, or 0.
 """
 
 from __future__ import annotations

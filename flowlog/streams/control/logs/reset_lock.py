@@ -39,7 +39,7 @@ class StateMove(msgspec.Struct, frozen=True):
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """A record of the reset topic.
+    """An entry of the lock's topic: a reset or repartitioning takes, renews or releases the lock.
 
     topics, rewritten: those of the `ResetPlan`; a later attempt cannot get them from deleted commits.
     holder: the id of the running reset; "" once it has failed.

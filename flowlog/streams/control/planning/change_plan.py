@@ -44,7 +44,7 @@ from .rebuild_plan import (
 
 @dataclass(frozen=True, slots=True)
 class ChangeRoute:
-    """The way from the live version to the new code.
+    """How new code is deployed: by a restart, a rebuild or a reset.
 
     kept: the stores that are not recomputed.
     obstacle: why there can be no rebuild, or not yet.

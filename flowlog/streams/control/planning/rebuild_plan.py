@@ -1,4 +1,7 @@
-"""Decides whether a new version of an app can be built beside the live one. Pure.
+"""Plans `flowlog app rebuild`, `promote` and `rollback`, and refuses unsafe ones. It does no I/O.
+
+A *rebuild* computes a new version's state beside the live one. The plan says which stores are copied
+(*kept*) instead, and which input is read again.
 
 A *letter* is a dead letter: a failed record that is kept in a topic, so that it can be replayed. The
 *inventory* is what the app has on its cluster: its commits and its topics.

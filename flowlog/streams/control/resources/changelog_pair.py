@@ -1,4 +1,7 @@
-"""Compares the rows of two changelogs. The rows are in a temporary file, so memory stays bounded."""
+"""Finds the rows that differ between two changelogs, such as a table's in two app versions.
+
+With only one topic it lists that topic's rows. They are in a temporary file, so memory stays bounded.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ _DIFFER: Final = "old IS NOT new OR (old IS NOT NULL AND old_ms IS NOT new_ms)"
 
 
 class RowPair(NamedTuple):
-    """A key's stored values; None where it has no row."""
+    """A key's values in the old and the new changelog; None where it has no row."""
 
     key: bytes
     partition: int

@@ -1,4 +1,6 @@
-"""An app's resources on its cluster: offsets, workers and internal topics.
+"""Fetches an app's *inventory*: its committed offsets and internal topics on the cluster.
+
+Start checks and commands compare it with the app's code, or use it to find what to delete.
 
 With the app's code, the inventory is exact. Without it, tables and topics come from the commit
 metadata, and other topics are recognized by name.

@@ -1,4 +1,7 @@
-"""Finds the connectors that have left an app's code without `flowlog source remove` or `sink remove`."""
+"""Warns of connectors deleted from the code without `flowlog source remove` or `sink remove`.
+
+They may have left resources behind, such as a replication slot that fills a disk.
+"""
 
 from __future__ import annotations
 

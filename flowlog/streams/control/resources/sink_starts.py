@@ -1,4 +1,4 @@
-"""Decides where a sink goes on in each partition, and finds targets that do not fit their topic.
+"""Decides at which offsets a sink resumes, and finds targets that do not fit their topic.
 
 A sink's *target* is the table, file or other system that it writes to. A target's *position* is an
 offset plus a *generation*, which grows with each repair or replay of the sink.

@@ -1,6 +1,6 @@
-"""What `flowlog dev` and `flowlog run` remember of their sinks, for the time after their data is gone.
+"""Local files that let `flowlog dev` and `flowlog run` recognize rows that their sinks once wrote.
 
-A sink's id names a topic, so new data does not know the ids under which earlier data has written. These
+A sink's id names a topic, so a new data folder does not know the ids that an earlier one used. These
 records are in the user's state folder, and are only advice: without one, rows count as those of others.
 """
 
@@ -20,7 +20,7 @@ KEPT_COUNT: Final = 20
 
 
 class WriterRecord(msgspec.Struct, frozen=True):
-    """What the app has written with one broker's data.
+    """The sinks that an app has written, and the files that it has read, with one data folder.
 
     id_file: in the data folder; it holds `data_id`. "" for a run that keeps nothing.
     targets: by a sink's description, whether the target had no rows from elsewhere before.

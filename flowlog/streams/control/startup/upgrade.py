@@ -1,6 +1,7 @@
 """Converts an app's commits, changelogs and repartition topics from flowlog's oldest data format.
 
-That is format 1, which `first_format` describes.
+That is format 1, which `first_format` describes. It has a *stamp* on each repartitioned record:
+a header by which readers drop duplicates.
 
 The first worker that finds such commits does it, before it joins the group. All of it is one transaction
 that only appends, so after a crash the data is as it was. Local stores are restored from the changelogs.
@@ -101,7 +102,10 @@ def _first_commits(admin: Admin, app: str) -> dict[Partition, _Commit]:
 
 
 class UpgradePlan:
-    """What follows from the commits alone. In format 1 each commit is that of one task."""
+    """The stores to convert and the records that will be sent again, as the old commits show.
+
+    In format 1 each commit is that of one task.
+    """
 
     def __init__(
         self, topology: Topology, commits: dict[Partition, _Commit], counts: dict[str, int]

@@ -1,4 +1,7 @@
-"""The topics of a running app: prepared at its start, then watched and trimmed."""
+"""Runs a worker's start checks, creates the app's topics, and watches them while it runs.
+
+It also *trims* repartition topics: it deletes their processed records.
+"""
 
 from __future__ import annotations
 

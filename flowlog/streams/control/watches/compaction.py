@@ -29,7 +29,10 @@ FRESH_MS: Final = 5_000
 
 
 class CompactionWatch:
-    """Checks the topics of tables. Requests block, so they should time out quickly."""
+    """Checks offset gaps in the topics of tables for records lost to compaction.
+
+    Requests block, so they should time out quickly.
+    """
 
     def __init__(self, admin: Admin, topology: Topology) -> None:
         self._admin = admin

@@ -1,4 +1,7 @@
-"""Reports results that are older than their topic's retention, which counts from their event times."""
+"""Warns of output records that are so old that the broker may delete them at once.
+
+A topic's retention counts from their timestamps, which are event times.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Incremental GROUP BY over rows that are added and retracted, for aggregates such as min and max.
 
-Those need to know more about each group than its state can hold.
+If the minimum is retracted, the next value takes its place, so all of a group's values are kept.
 
 A second store has these lists in `sorted_rows` for a group:
 

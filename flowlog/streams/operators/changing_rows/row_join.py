@@ -13,7 +13,7 @@ condition, an entry's note is how many rows it matches. Without one it matches t
 a row of a semi or anti join reads that list only if it is the first or the last on its own side.
 
 Changes are netted until the commit, and then applied one after the other. If they meet too many rows,
-the rest is `due`, and waits in the store with the place where it goes on:
+the rest is left for later (`due`), and waits in the store with the place where it goes on:
 
     0xFFFFFFFF | length of the key, uint32 | key … | number, uint64  ->  a `_Work`
 

@@ -1,7 +1,8 @@
 """Stores the rows that raised an error in an SQL view, until they are retracted or reported.
 
-A row that is computed from several others may be only passing; see `runtime/jobs/failure_reports`. Each key has one
-list in `sorted_rows`, whose entries have a `Failure` as their row:
+A row that is computed from several others may exist only until their next change arrives, so its error
+is not reported at once; see `runtime/jobs/failure_reports`.
+Each key has one list in `sorted_rows`, whose entries have a `Failure` as their row:
 
     msgpack: [step, key with its windows, identity]
 

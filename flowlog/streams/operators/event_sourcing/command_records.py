@@ -2,7 +2,8 @@
 
 **Boundary:** other Kafka clients read and write them.
 
-All have the aggregate's key. Numbers in headers are decimal text.
+An *outcome* is the answer to a command.
+All records have the aggregate's key. Numbers in headers are decimal text.
 
 | topic | value | headers |
 |---|---|---|
@@ -50,7 +51,10 @@ Status = Literal["accepted", "rejected", "conflict", "invalid", "failed"]
 
 
 class Verdict(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The value of an outcome. `version` is the key's, after the command."""
+    """The value of an outcome: whether the command was accepted, or why not.
+
+    `version` is the key's, after the command.
+    """
 
     status: Status
     version: int

@@ -1,5 +1,7 @@
 """Event sourcing: runs one partition of an `app.aggregate`, turning commands into events and state.
 
+It answers each command with an *outcome*, a record that says whether the command was accepted.
+
 It reads its own events and outcomes too, and both to their end before any command. Usually it knows
 them already. After a reset and in a rebuild it does not, and they bring back its states, the ids that it
 remembers, and which commands it has decided. So a start, a reset and a rebuild are the same code.
@@ -103,7 +105,7 @@ def moved_snapshot(
 
 @dataclass(slots=True)
 class Model:
-    """The user's part of an aggregate. The decorators fill it."""
+    """An aggregate's types and the user's command and event handlers. The decorators fill it."""
 
     name: str
     topics: AggregateTopics
@@ -125,7 +127,7 @@ class Model:
 
 
 class Outlet(NamedTuple):
-    """How a decider reaches its task.
+    """The callbacks by which a `Decider` writes records and asks its task about keys.
 
     send: topic, key, value, time, headers and the source message.
     is_own_key: whether a key belongs to this partition.

@@ -1,4 +1,4 @@
-"""The rows that one side of a stream join keeps, in memory and in the store.
+"""Buffers one side's records of a stream-stream join, for as long as the other side may match them.
 
 Suppose that rows are kept for 10 s and fit the memory, and that a commit follows each line:
 
@@ -468,7 +468,10 @@ class JoinBuffer:
 
 @dataclass(slots=True)
 class _Sweep:
-    """One pass over the single rows. `keys` becomes the next filter of the cold keys."""
+    """A scan of the store that deletes expired cold rows.
+
+    `keys` becomes the next filter of the cold keys.
+    """
 
     keys: bytearray
     next_key: bytes = b""

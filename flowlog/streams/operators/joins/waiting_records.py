@@ -1,5 +1,6 @@
 """Queues the stream records of an as-of join, which looks up a table as of each record's time.
 
+They wait for the join's grace period, in case an update of the table arrives late.
 A record that is spilled to disk has a copy of its source message with it.
 """
 

@@ -1,4 +1,4 @@
-"""Notices that a key's records reach a step out of the order of time.
+"""Warns if a key's records reach a step out of event-time order, which may change its results.
 
 It looks at a sample: some of the keys and, after the first records, the start of each batch. Records
 that are out of order in a sample are so in the whole stream, so it raises no false alarm.

@@ -1,4 +1,4 @@
-"""The state of a step with a `ttl`. It expires by the rule of `expiring_table`.
+"""Expires the per-key state of a user's function with `ttl=`, by event time; see `expiring_table`.
 
 An `fl.State` expires when its key has had no record for the `ttl`, and no timer has changed it.
 Each entry of an `fl.StateMap` expires on its own, when it has not been set or changed for that long.

@@ -65,7 +65,10 @@ class KeyTimers:
 
 @dataclass(slots=True)
 class TimerChanges:
-    """The `StepTimers` of one attempt. Nothing changes until `apply`, which the task thread calls."""
+    """Collects the timers that one attempt of a call sets or cancels through its `fl.Ctx`.
+
+    Nothing changes until `apply`, which the task thread calls.
+    """
 
     clocks: Mapping[str, TimerClock]
     firing: DueTimer | None

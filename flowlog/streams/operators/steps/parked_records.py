@@ -1,6 +1,7 @@
 """Stores the records that wait while a step fires many timers, so that the task can commit in between.
 
-Their offsets are committed already. The rows lie behind the timers, in the step's schedule:
+Their offsets are committed already. They are *parked* in the step's timer store (its schedule),
+under keys that sort after those of the timers:
 
     0xFF | number, uint32  ->  the record, in MessagePack
 """

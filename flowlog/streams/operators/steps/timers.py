@@ -1,8 +1,8 @@
 """The timers of a step with state: one per key and name, fired by stream time or the wall clock.
 
 A timer that is due reaches the step as one more record, whose value is a `Fired`. Each clock has its
-own schedule. There a timer's key is its name, a zero byte and the record's key; its note is the
-period in ms, as text.
+own `Schedule`, a stored queue of deadlines. There a timer's key is its name, a zero byte and the
+record's key; its payload (note) is the period in ms, as text.
 
 Timers belong to a key, because a callback for each task would have to scan the store. Wall-clock
 timers wait for the records from before their time, or any downtime would raise false alarms.

@@ -34,7 +34,7 @@ READ_AHEAD_MIN: Final = 16
 
 
 class KeyedStates(Table):
-    """One partition of a state per key; subclasses change the states."""
+    """A write-back cache of one partition's states by key; subclasses change the states."""
 
     def __init__(
         self,

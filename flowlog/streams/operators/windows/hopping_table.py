@@ -1,6 +1,6 @@
 """Fast hopping windows: each record is aggregated (folded) once, however many windows it is in.
 
-Only for folds whose parts merge exactly. The grid's windows are cut into parts, so that a window is
+Only for folds whose parts merge exactly. Time is cut into slices, or *parts*, so that a window is
 a whole number of them. Records are folded into the state of their part; what a part has gathered
 is merged into its windows before they are written, emitted or closed.
 """
@@ -117,7 +117,10 @@ class HoppingTable(WindowTable):
 
 
 class HoppingRowsTable(WindowTable):
-    """Groups rows or records that are hopping windows: each goes to the one that starts at its time."""
+    """Aggregates the results of upstream hopping windows again, in the same windows.
+
+    Each result goes only to the window that starts at its time.
+    """
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""

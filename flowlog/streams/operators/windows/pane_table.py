@@ -1,6 +1,7 @@
 """Aggregates hopping windows that are emitted only when they close.
 
 Until then they are stored as panes, time slices that overlapping windows share; see `windows.panes`.
+The *cursor* is the stored position up to which closed windows have been merged from their panes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The open sessions or sliding windows that do not fit the memory, found by their end or by their key.
+"""An on-disk index of the open sessions or sliding windows (spans) that do not fit in memory.
 
-Each is in `SpilledTimes`, and beside it once more by key:
+`SpilledTimes` has each by its end, for closing it. A second entry by key lets new records find it:
 
     SPILLED | b"k" | key length, uint32 | key … | end ms, int64 | start ms, int64  ->  timestamp ms, int64 | store key …
 """

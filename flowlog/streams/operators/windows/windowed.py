@@ -22,7 +22,7 @@ _WAITING_BYTES: Final = 500  # a suppressed window, in `Waiting` and among the n
 
 
 class WindowedFold(Operator):
-    """The base of `WindowTable` (a fixed grid of windows) and `SpanTable` (made by the records)."""
+    """The base of `WindowTable` (tumbling, hopping) and `SpanTable` (session and sliding windows)."""
 
     def __init__(
         self,

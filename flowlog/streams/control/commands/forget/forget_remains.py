@@ -1,4 +1,4 @@
-"""Lists where the bytes of an erased key remain, and until when."""
+"""For the report of `flowlog app forget`: where an erased key's data remains, and until when."""
 
 from __future__ import annotations
 

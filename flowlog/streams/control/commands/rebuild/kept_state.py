@@ -1,4 +1,4 @@
-"""Copies the changelogs of the stores that a rebuild keeps, from the live version to the next one.
+"""Copies the changelogs of the stores that a rebuild does not recompute to the new version.
 
 A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
 """

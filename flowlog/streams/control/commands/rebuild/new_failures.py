@@ -1,5 +1,8 @@
 """Finds the records that fail in a new version of an app, and did not fail in the live one.
 
+Such failures block a rebuild's *switch* to the new version, unless the user accepts them. This
+module also carries the open letters over the switch, and writes those of the accepted failures.
+
 A *letter* is a dead letter: a failed record that is kept in a topic, so that it can be replayed.
 """
 

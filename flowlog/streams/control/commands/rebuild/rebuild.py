@@ -1,4 +1,4 @@
-"""Leads a new version of an app through its rebuild, until it takes over from the live one.
+"""`flowlog app rebuild`: computes a new version's state beside the live one, and switches to it.
 
 The command appends each step to the version log, which the workers of both versions follow. In this
 example, version 1 has read its input up to offset 900 when the rebuild of version 2 begins:

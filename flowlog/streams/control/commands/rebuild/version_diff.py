@@ -1,4 +1,7 @@
-"""What a rebuild has done so far, as plain data for commands and the console. Nothing changes.
+"""Reports a rebuild's progress, and which table rows differ between the two versions.
+
+It only reads, for commands and the console. It compares a *held* version: one that is built but not
+live. The *cut* is the changelog offsets at which both versions had read the same input.
 
 A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces. A
 *pane* is a key's partial aggregate for a slice of time that overlapping windows share.

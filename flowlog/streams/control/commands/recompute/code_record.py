@@ -22,7 +22,7 @@ _UPDATING: Final = threading.Lock()
 class CodeRecord(msgspec.Struct, frozen=True):
     """The stored description of the code that computed one app's state.
 
-    digests: see `StepDigests`; "" for a part whose results come from several versions of its code.
+    digests: a hash of each part's code; "" if its results come from several versions of that.
     wall_clock: the steps whose results depend on when they ran.
     outputs: by a sink's description, whether its target was empty when the app got it.
     sinks: their topics, by name.

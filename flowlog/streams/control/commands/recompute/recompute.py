@@ -1,6 +1,7 @@
-"""Brings an app's state in line with its code and its files, on a cluster where one worker runs it.
+"""For `flowlog dev` and `flowlog run`: resets an app whose code or input files have changed.
 
-The plan of `flowlog app plan`, the steps' digests and the sources say whether the state is out of date.
+The plan of `flowlog app plan`, hashes (digests) of the steps' code, and the sources say whether the
+state is out of date.
 A reset then deletes the state, and with it the earlier results that the change reaches, so the next
 worker finds what a first run would find. See docs/decisions/0211-recompute-on-save.md.
 """

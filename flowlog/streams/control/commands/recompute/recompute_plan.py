@@ -178,7 +178,7 @@ class Edit:
 
 @dataclass(frozen=True, slots=True)
 class RecomputeFacts:
-    """What the cluster and the sources say.
+    """What a recompute is planned from: the edit, and the state of the cluster and the sources.
 
     input: also that of sinks.
     rereads: of the sources whose topics are filled anew, by name.

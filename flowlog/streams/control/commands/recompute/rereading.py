@@ -1,4 +1,7 @@
-"""Reads an edited or corrected source from its start, to see what its topic would hold. Nothing changes."""
+"""Dry-runs an edited or corrected source, before `flowlog dev` or `run` fills its topic anew.
+
+Reading it from its start shows what the topic would hold, and which records would be lost.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Withdraws the missing files of a source, whose rows otherwise go on counting.
+"""Lets the user take the rows of deleted input files out of an app's results (*withdraw* them).
 
 `flowlog source resync --data DIR` only notes their names in the data folder. The next run, or a running
 `flowlog dev`, then recomputes the results as it does after a correction.

@@ -1,4 +1,4 @@
-"""Moves the rows of a changelog's partition to the partitions that now have their keys.
+"""For `flowlog app repartition`: moves a changelog partition's rows to their keys' new partitions.
 
 Each of them gets a copy of the rows that belong to the whole partition, and its part of a row that
 has the data of several keys.
