@@ -1,4 +1,7 @@
-"""The small values that user functions take and give: `fl.rec`, `fl.Tombstone`, `fl.Windowed`."""
+"""The small values that user functions take and give: `fl.rec`, `fl.Tombstone`, `fl.Windowed`.
+
+It also converts the timestamps that users give to milliseconds since 1970.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks the values that a user looks up in a table's secondary index.
+"""Parses, checks and encodes the values that a user looks up in a table's secondary index.
 
 One of the wrong type would silently match no row.
 """

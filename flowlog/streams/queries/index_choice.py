@@ -22,7 +22,9 @@ _PYDANTIC_CHANGES: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class IndexPlan:
-    """Read the entries that begin with one of `prefixes`, and go on with a value in `ranges`.
+    """A way to answer a filter from one index.
+
+    Read the entries that begin with one of `prefixes`, and go on with a value in `ranges`.
 
     covered: the columns whose conditions all these entries meet.
     is_limited: each range may end at the filter's limit.

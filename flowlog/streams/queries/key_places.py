@@ -1,4 +1,6 @@
-"""Infers which partitioner placed the keys of a table whose topic is not repartitioned.
+"""Finds the partitions in which a table query must look for a key.
+
+For a table whose topic is not repartitioned, it infers which partitioner placed the keys.
 
 Java clients and flowlog partition by murmur2, librdkafka defaults to CRC-32, and a program may use
 a custom partitioner. The stored keys show which one was used.

@@ -1,6 +1,8 @@
 """Queries on the table partitions held by this process, as of the last commit.
 
 Read from the stores only, which any thread may do; the caches belong to the task thread.
+
+It also declares `QueryService`, the interface for queries on the partitions of any worker.
 """
 
 from __future__ import annotations
@@ -321,7 +323,7 @@ def _partitioning_key(node: StoreNode, key: bytes) -> bytes:
 
 
 class Read(Protocol):
-    """Queries one partition."""
+    """A function that runs a query on one partition."""
 
     def __call__(self, query: Query, partition: int, /) -> Page:
         """The partition's next rows."""

@@ -1,7 +1,9 @@
-"""A query on one table partition, and its result: a page of rows and where to resume.
+"""Defines a query on one table partition, and runs it on that partition's state store.
 
-Both are plain data in bytes, because workers send them to each other. This module does not know
-where partitions are.
+Its result is a page of rows, and where to resume.
+
+Queries and pages are plain data in bytes, because workers send them to each other. This module does
+not know where partitions are.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ KEYS_AT_A_TIME: Final = 64
 
 
 class Query(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A query for rows.
+    """A request for a table's rows: by keys, by a range of keys and times, or through an index.
 
     from_key, to_key: the key range [from_key, to_key); None means no upper bound.
     filtered: read these rows instead, from one snapshot. `begin` is then the `next` of its last page.

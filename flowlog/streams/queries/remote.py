@@ -1,4 +1,4 @@
-"""Forwards queries over HTTP to the worker that owns the partition.
+"""Forwards table queries over HTTP to the worker that owns the partition, and answers them there.
 
 While tasks move, a partition may have no owner; the query is then retried until a deadline.
 """
@@ -68,7 +68,7 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class QueryHost(TaskHost, Protocol):
-    """A process of the app, with or without tasks."""
+    """What query routing needs from the process that it runs in: a worker, or a client."""
 
     @property
     def own_address(self) -> str:

@@ -32,7 +32,7 @@ class RowOrder(msgspec.Struct, frozen=True):
 
 
 class RowFilter(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The rows for one use of a table.
+    """The conditions, order and limit that an SQL statement puts on one use of a table.
 
     conditions: a row's column is in one of the ranges, which are sorted and do not overlap.
     limit: so many of these rows are enough: the first in `order`, with all that tie with the last.

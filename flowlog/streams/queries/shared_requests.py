@@ -29,7 +29,7 @@ SKIP_S: Final = 1.0
 
 
 class Route(NamedTuple):
-    """What the lookups of one request have in common.
+    """The worker and table that a batch of lookups goes to.
 
     partition_count: the one by which their partitions were chosen; the worker checks it.
     """

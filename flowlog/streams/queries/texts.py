@@ -1,4 +1,4 @@
-"""Text formats of times, keys and values in queries and responses."""
+"""Parses the times and keys in table queries, and formats keys and values for JSON responses."""
 
 from __future__ import annotations
 

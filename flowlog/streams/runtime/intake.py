@@ -1,4 +1,8 @@
-"""Hands polled messages to their tasks, and pauses the partitions that have enough buffered."""
+"""Hands polled messages to their tasks, and pauses the partitions that have enough buffered.
+
+It also tells the tasks their partitions' end offsets and leader failures, from which they decide
+whether event time may advance.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Starts and ends a worker's tasks as its group gives and takes partitions."""
+"""Starts and ends a worker's tasks as its consumer group assigns and revokes partitions."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ log: Final = logging.getLogger("flowlog.streams.worker")
 
 
 class Membership:
-    """A worker's `GroupListener`."""
+    """A worker's rebalance listener; see `GroupListener`."""
 
     def __init__(
         self,

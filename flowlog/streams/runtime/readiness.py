@@ -1,4 +1,4 @@
-"""Whether a worker is alive and ready. Any thread may ask."""
+"""The checks for a worker's liveness and readiness probes. Any thread may run them."""
 
 from __future__ import annotations
 

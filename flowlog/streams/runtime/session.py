@@ -1,4 +1,7 @@
-"""One membership of a worker in its app's group: opens all that the tasks need, and closes it."""
+"""Wires up a worker's clients, tasks and loop for one membership in its app's consumer group.
+
+Such a *session* opens all that the tasks need, and closes it.
+"""
 
 from __future__ import annotations
 

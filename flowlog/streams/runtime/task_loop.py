@@ -1,4 +1,7 @@
-"""A worker's loop: poll, work, maintain, commit. It starts no threads."""
+"""A worker's main loop: polls records, lets the tasks process them, and commits.
+
+In between it runs timers and long jobs, such as backfills. It starts no threads.
+"""
 
 from __future__ import annotations
 

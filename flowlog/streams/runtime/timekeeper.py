@@ -1,4 +1,8 @@
-"""Tells a worker's tasks that time passes, and does what their `TaskProgress` then says is due."""
+"""Advances time in a worker's tasks, so that timers fire and idle windows close without input.
+
+Each task's `TaskProgress` says what is due. It also tells the tasks to finish when a new version of
+the app takes over.
+"""
 
 from __future__ import annotations
 

@@ -78,7 +78,7 @@ FOLLOW_RETRY_S: Final = 1.0
 
 
 class HeldBack:
-    """Held-back messages, in arrival order."""
+    """Buffers polled messages beyond the offsets that this version may read, in arrival order."""
 
     def __init__(self) -> None:
         self._messages: dict[TopicPart, list[Any]] = {}

@@ -1,7 +1,8 @@
 """A fast check that a value survives serialization unchanged: it has exactly its declared types.
 
-It spares most values the decoding and comparing of `round_trip`. False means only "not proven".
-A class that runs code when it is read, as a pydantic model may, is never proven.
+Such a check is called a *proof*. It spares most values the decoding and comparing of `round_trip`.
+False means only "not proven". A class that runs code when it is read, as a pydantic model may, is
+never proven.
 """
 
 from __future__ import annotations
@@ -44,7 +45,10 @@ def proof_for(value_type: Any, *, in_json: bool = False) -> Proof:
 
 
 class ShapedProof(NamedTuple):
-    """A proof that a value will be read back from its JSON and the `shapes.shape_of_fields`."""
+    """A check that a value survives as JSON if the time zones and `maxlen`s of `fields` are kept.
+
+    See `shapes.shape_of_fields`.
+    """
 
     holds: Proof
     fields: list[str]

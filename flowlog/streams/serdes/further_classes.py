@@ -1,4 +1,4 @@
-"""JSON for the classes that msgspec lacks.
+"""Adds JSON encoding and decoding for classes that msgspec does not support.
 
 A `deque` is a list, and a `Counter` or a `defaultdict` is an object, as pydantic writes them.
 NumPy's arrays are in `arrays`. A field `Annotated[Model, fl.serde(...)]` is its serde's bytes in base 64.

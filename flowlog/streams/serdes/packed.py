@@ -1,4 +1,6 @@
-"""MessagePack for the states of `fl.agg`, with two extension types for what it lacks.
+"""Serializes the running states of built-in aggregates (`fl.agg`) as MessagePack.
+
+Two extension types hold what MessagePack lacks:
 
     1  an integer beyond 64 bits: big-endian, in two's complement
     2  a datetime with a `ZoneInfo`: its ISO 8601 text, a space, and the zone's name

@@ -1,6 +1,6 @@
 """Serdes for what an app stores and reads back: each value comes back the same, or is refused.
 
-A loss would otherwise show only after a restart, or behind a repartition topic.
+A loss would otherwise show only after a restart, or downstream of a repartition topic.
 """
 
 from __future__ import annotations

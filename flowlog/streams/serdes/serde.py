@@ -1,4 +1,4 @@
-"""`Serde`, and the serdes for text, bytes and numbers.
+"""`Serde`, a serializer with its deserializer, and the serdes for text, bytes and numbers.
 
 A serde is two functions and a name; serdes with the same name are equal.
 """
@@ -74,7 +74,7 @@ class Serde(Generic[T]):
 
 @dataclass(frozen=True, eq=False)
 class Converted(Serde[T]):
-    """The format of one topic's keys or values; see `formats`.
+    """The serde of a topic whose format, such as Avro, differs from that in the app; see `formats`.
 
     plain: the serde that they have within the app.
     to_plain: if given, each record is rewritten with it as it is read. None is a delete.

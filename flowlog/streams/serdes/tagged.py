@@ -1,4 +1,6 @@
-"""Values of several classes in one topic: JSON objects whose field "type" names the class.
+"""Serializes the events or commands of an event-sourced aggregate, whose classes share a topic.
+
+Each is a JSON object whose field "type", the *tag*, names its class.
 
 Classes are added one by one, and may be dataclasses, Structs and pydantic models side by side.
 """

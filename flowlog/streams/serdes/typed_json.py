@@ -1,4 +1,6 @@
-"""JSON for every type that msgspec knows: dataclasses, Structs, TypedDicts, attrs, lists, dicts.
+"""Builds the JSON serde of a Python type, and has helpers that inspect types and their fields.
+
+It takes every type that msgspec knows: dataclasses, Structs, TypedDicts, attrs, lists, dicts.
 
 A type with a pydantic model or dataclass in it is written and read by pydantic.
 """

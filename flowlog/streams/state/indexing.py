@@ -111,7 +111,10 @@ def attach_indexes(store: Store, indexers: Mapping[str, RowIndexer]) -> None:
 
 
 class StoreIndexes:
-    """The `IndexKeeper` of one store. Only the thread that writes the store uses it."""
+    """Builds and updates the indexes of one store, as its `IndexKeeper`.
+
+    Only the thread that writes the store uses it.
+    """
 
     def __init__(
         self, store: Store, indexers: Mapping[str, RowIndexer], before: IndexCatalog

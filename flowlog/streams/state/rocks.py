@@ -1,7 +1,8 @@
-"""A store in RocksDB: one `KeySpace` of a `Database`.
+"""The state store on disk: one table partition, in its own key range of a RocksDB.
 
-Values and position are in one column family, so they agree whichever prefix of the writes survives
-a killed process; the rest is restored from the changelog.
+Its values and its *position* (how far it is in its changelog) are in one column family, so they
+agree whichever prefix of the writes survives a killed process; the rest is restored from the
+changelog.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""One RocksDB, which holds one store or several. It has no write-ahead log: the changelogs are the log.
+"""Opens, tunes and closes a RocksDB that holds one state store or several.
+
+It has no write-ahead log: the changelogs are the log.
 
 A damaged database is deleted when it is opened, and its stores are restored from their changelogs.
 Damage that shows only while it is read is noted in a file beside it. Another file there has its format.

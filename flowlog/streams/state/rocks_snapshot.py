@@ -1,6 +1,8 @@
-"""A snapshot of a RocksDB, made of one iterator: an iterator never sees later writes.
+"""Consistent reads of a state store in RocksDB, and the key prefixes that keep its stores apart.
 
-The iterators of rocksdict's own `Snapshot` do see them, so that class is of no use here.
+A snapshot is made of one iterator, which never sees later writes.
+
+The iterators of rocksdict's own `Snapshot` do see later writes, so that class is of no use here.
 
 An iterator's bound is fixed when it is made. So until the database's next write, each read takes a new
 iterator with a bound of its own. Descending reads have none: rocksdict's lower bound does not work.

@@ -1,4 +1,7 @@
-"""The store interface: an ordered map of bytes, and a position written atomically with it."""
+"""The interface of a state store, which holds one partition of a table: an ordered map of bytes.
+
+Its *position*, how far it is in its changelog and inputs, is written atomically with the rows.
+"""
 
 from __future__ import annotations
 

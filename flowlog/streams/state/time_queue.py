@@ -1,4 +1,7 @@
-"""A queue by time that keeps its earliest items in memory, and the others in `SpilledTimes`."""
+"""A priority queue by time, for steps that have more pending items than fit in memory.
+
+It keeps the earliest items in memory, and the others on disk, in `SpilledTimes`.
+"""
 
 from __future__ import annotations
 

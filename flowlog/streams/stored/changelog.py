@@ -56,7 +56,7 @@ def start_over(store: Store, now_ms: int) -> None:
 
 
 class Restoring:
-    """One store's restore. The records are committed ones, from the store's position on."""
+    """Writes committed changelog records to one store, from the store's position on."""
 
     def __init__(self, node: StoreNode, store: Store, stream_time_ms: int) -> None:
         """`stream_time_ms`: the task's stream time at its last commit."""

@@ -243,7 +243,9 @@ class LetterMessage:
 
 
 class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A record of the log, in MessagePack: as JSON a large letter would not fit.
+    """A record of the replay log: a request to replay or drop a letter, or its outcome.
+
+    It is in MessagePack: as JSON a large letter would not fit.
 
     letter: the `Letter.identity`.
     record: of a request to replay: a copy of the letter, which retention may delete meanwhile.

@@ -30,7 +30,10 @@ _OTHER_KEYS: Final = (
 
 
 class ErasedKey(NamedTuple):
-    """A key's last erasure in one store. `by_time`: the store's records have no offsets to go by."""
+    """A key's last erasure in one store.
+
+    `by_time`: timestamps tell the old records, because their input offsets are not known there.
+    """
 
     number: int
     by_time: bool

@@ -1,10 +1,12 @@
-"""A version's failure topic: the failures that are in no dead-letter topic. Rebuilds compare them.
+"""The format of the topic in which an app version notes failures that have no dead letter.
 
-Its records have the headers of dead letters. That of a skipped record has only `step`, `exception`,
-`timestamp` and `record`, a digest. While a version is being built, its dead letters go there whole, with `destination`.
-Before a switch, the command adds copies of letters with `switch`: to the new version those that it
-releases afterwards, and to the old version those that are open, for a rollback.
-See docs/decisions/0012-rebuilding.md.
+A rebuild compares these *failure topics*, to find the records that fail only in the new code.
+
+Their records have the headers of dead letters. That of a skipped record has only `step`,
+`exception`, `timestamp` and `record`, a digest. While a version is being built, its dead letters go
+there whole, with `destination`. Before a switch, the command adds copies of letters with `switch`:
+to the new version those that it releases afterwards, and to the old version those that are open,
+for a rollback. See docs/decisions/0012-rebuilding.md.
 
 A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
 That moment is the *switch*.

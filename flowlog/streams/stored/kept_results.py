@@ -1,4 +1,8 @@
-"""What an app must not write again while `flowlog dev` or `flowlog run` recomputes it. A stored format."""
+"""What an app must not write again while `flowlog dev` or `flowlog run` recomputes it. A stored format.
+
+A *recompute* deletes the app's state after its code or files have changed, and processes the input
+again. Unaffected outputs would otherwise get duplicates.
+"""
 
 from __future__ import annotations
 

@@ -60,7 +60,7 @@ class StoredTimerResult(msgspec.Struct, array_like=True):
 
 
 class StoredRecord(msgspec.Struct, array_like=True):
-    """A record that its task has passed. See `OpenRecord` for the fields.
+    """A consumed record that still waits in an async step. See `OpenRecord` for the fields.
 
     values: the function's arguments; None once it has been called.
     """

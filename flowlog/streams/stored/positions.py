@@ -116,7 +116,7 @@ class OpenCalls(msgspec.Struct, frozen=True, array_like=True):
     topic, commit_number: one of the task's inputs, and its commit before the first row. The keys have both.
     start_offset: no row lies before it.
     has_records: the rows are records that the task has passed, and not only results that it could get again.
-    time_ms: the stream time of the steps behind, if it has records.
+    time_ms: the stream time of the downstream steps, if it has records.
     has_events: the task has an aggregate, whose old events cause no effects after a reset.
     """
 

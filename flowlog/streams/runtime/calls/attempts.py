@@ -47,7 +47,10 @@ _RETRYING: Final = "%s: attempt %d of %d failed, and it tries again in %.2f s: %
 
 @dataclass(slots=True)
 class Item:
-    """A record for a call. `number` is for its id; `sends` are those of the latest attempt."""
+    """One input record of a call of the user function.
+
+    `number` goes into its `ctx.id`; `sends` are the latest attempt's `ctx.send` records.
+    """
 
     key: bytes | None
     values: tuple[Any, ...]

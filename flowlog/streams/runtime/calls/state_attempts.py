@@ -30,7 +30,7 @@ class StateItem(Item):
 
 
 class StateChange(NamedTuple):
-    """What a call has done. It all takes effect together."""
+    """The results, new state and timer changes of one call. They take effect together."""
 
     results: Sequence[Any]
     state: bytes | None

@@ -1,4 +1,7 @@
-"""What becomes of a row that a connector cannot read or write: its `on_error`."""
+"""Applies a connector's `on_error` to a row that it cannot read or write.
+
+The worker stops, skips the row, or sends it to a dead-letter topic.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Runs each connector in the background, and starts it again after errors that may pass.
+"""Runs a worker's source and sink connectors in the background.
+
+It restarts them after transient errors.
 
 A *session* is one membership of the worker in its app's group.
 """

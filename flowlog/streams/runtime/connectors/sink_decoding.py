@@ -1,4 +1,4 @@
-"""Makes a sink's rows from the messages of its topic.
+"""Decodes a topic's messages into the rows that a sink connector writes to an external system.
 
 An *erasure* is the removal of one key's data by `flowlog app forget`.
 """

@@ -1,4 +1,7 @@
-"""Replays the dead letters of a sink, between its batches; see docs/decisions, 0061.
+"""Retries, on a user's request, the rows that a sink connector failed to write (dead letters).
+
+Such a *replay* runs between the sink's batches; see docs/decisions, 0061. The *target* is the
+external system that the sink writes to.
 
     1. The connector log reserves a new generation for some letters.
     2. One write stores their rows, and moves the target's position to that generation.

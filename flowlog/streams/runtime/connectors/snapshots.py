@@ -1,4 +1,4 @@
-"""Tells whether the sources of an app's tables have committed the rows that they began with.
+"""Lets a worker delay its joins until source connectors have loaded the tables' initial rows.
 
 At its first start, a task reads all that a table's topic has before it joins any record. So the rows
 must be there by then. A computed table, as of `to_table`, instead gets its rows in the order of time.
@@ -86,7 +86,7 @@ class Snapshots:
 
 
 class _FirstRows:
-    """What the records of a source's positions say of its snapshot or its backlog.
+    """Tells from a source's positions whether its initial rows (snapshot or backlog) are committed.
 
     A source that began without `BACKLOG_POSITION`, as under release 0.2.0, is not waited for.
     """

@@ -1,4 +1,7 @@
-"""The table that an app makes of a source of files: compares it with the files, and counts repeated keys."""
+"""Computes the updates and deletes that make a table match the files that it is loaded from.
+
+It also counts the keys that these files repeat.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,10 @@ COUNTED_KEYS_MAX: Final = 1_000_000
 
 
 class TableOfSource:
-    """A `SourceTable`, for one run of the source. Its rows are the last records of the source's topic."""
+    """The table that a file source fills, for one run of the source. It is a `SourceTable`.
+
+    Its rows are the last record of each key in the source's topic.
+    """
 
     def __init__(self, source: DeclaredSource, turn: Turn) -> None:
         self.stops_at_bad_rows = source.on_error == STOP

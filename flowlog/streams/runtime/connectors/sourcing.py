@@ -1,4 +1,6 @@
-"""Runs a source: its records, its dead letters and its positions commit in one transaction.
+"""Runs a source connector: copies records from an external system into a topic.
+
+Its records, dead letters and positions commit in one transaction, unless it runs on every worker.
 
 A source's *positions* are named values that say how far it has read the other system. A *resync* is a
 new snapshot that `flowlog source resync` asks for.

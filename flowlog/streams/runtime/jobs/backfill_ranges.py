@@ -1,9 +1,9 @@
 """`backfill=True`: tracks which earlier records one task's new tables lack, and feeds them in.
 
-A task whose last commit lacks a target (see `topology.upkeep.backfill`) leaves its input waiting, and takes the
-records below its offset once more. The group's offset stays where it is; the commits say how far the
-backfill has come. A task behind a repartition topic runs as usual, and only keeps its table from queries.
-`BackfillJob` does the reading.
+A task whose last commit lacks a *target* (a new table or sink; see `topology.upkeep.backfill`)
+leaves its input waiting, and takes the records below its offset once more. The group's offset stays
+where it is; the commits say how far the backfill has come. A task downstream of a repartition topic
+runs as usual, and only keeps its table from queries. `BackfillJob` does the reading.
 
 A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
 share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.

@@ -2,11 +2,13 @@
 
 These files are the *backlog*. A step's *rank* is its place in the order in which time is released.
 
-So the order of these files makes no row late. Whenever all is processed, the steps of the next rank go on,
-in the order in which records flow. If a row of a later file comes too late, the task's commits say so.
+With time stopped, the order of these files makes no row late. Whenever all is processed, the steps
+of the next rank go on, in the order in which records flow. If a row of a later file comes too late,
+the task's commits say so.
 
 After a recompute with `KeptResults`, the worker first reads only as far as it had before, and
-brings the steps behind those results to the time that they had. Its next session does the rest.
+brings the steps downstream of those results to the time that they had. Its next session does the
+rest.
 
 It needs a worker that runs all tasks, as under `flowlog dev` and `flowlog run`.
 

@@ -27,7 +27,7 @@ from .job import IsOver, Job, Need
 
 
 class ClockShare(Share):
-    """A task's steps that go by the wall clock. It holds back only a handover."""
+    """A task's steps whose rows depend on the wall clock. It holds back only a handover."""
 
     def __init__(self, task: Task) -> None:
         super().__init__(task)

@@ -1,8 +1,10 @@
-"""Emits results that fall due together in bounded steps: closed windows, timers, the rows of one parent.
+"""Splits a burst of results into chunks, so that the worker can poll and commit in between.
 
-A step emits the first of them at once; see `Operator.due`. Until it has emitted the rest, its task takes no
-input and its time stands still, also for the later steps and tasks, so the results are the same as if all had
-come at once. Each commit says how far the step is.
+A burst comes when many windows close, many timers fire, or a row changes that many others join.
+
+A step emits the first results at once; see `Operator.due`. Until it has emitted the rest, its task
+takes no input and its time stands still, also for the later steps and tasks, so the results are the
+same as if all had come at once. Each commit says how far the step is.
 
 A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
 share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.

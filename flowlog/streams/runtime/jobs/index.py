@@ -1,4 +1,4 @@
-"""Builds the new indexes of a task's tables from their stored rows, while the task goes on.
+"""Builds new secondary indexes from the stored rows of a task's tables, while the task goes on.
 
 A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """

@@ -1,4 +1,6 @@
-"""What a job is: work on a worker's tasks that takes too long for one pass of the loop.
+"""The base class of *jobs*, such as backfills and migrations, and what a worker gives them.
+
+A job is work on a worker's tasks that takes too long for one pass of its poll loop.
 
 A job has a `Share` in each task. The share holds the task's input, time or queries back, and adds the job's
 progress to the task's commits, so the job goes on wherever the task starts next. In each pass the `Scheduler`

@@ -1,4 +1,6 @@
-"""Stores the records and results that wait in a task's async steps, and reads them back at its start.
+"""Saves the records and results that wait in a task's async steps, so that they survive a crash.
+
+Each commit writes them to a topic, and a starting task reads them back.
 
 A task stores nothing while another job holds it, or while versions change over. It waits for its calls
 then, so erasures, migrations, backfills and rebuilds never meet a waiting record.

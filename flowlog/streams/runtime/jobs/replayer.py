@@ -1,4 +1,4 @@
-"""Runs a dead letter through the step that failed, and through the steps after it.
+"""Retries a dead letter (a failed record) in the step that failed, and in the steps after it.
 
 A *segment* is a run of consecutive steps that is compiled into one generated function.
 """

@@ -2,9 +2,10 @@
 
 Input goes on between two batches.
 
-To correct its outputs, the task copies its part of the earlier table into a scratch store, deletes the
-rows that it does not have, and then writes those that differ. A key may belong to another task than
-before, so no task writes until all have committed their deletes.
+The outputs may hold the rows of an *earlier table*, that of the app's previous version. To correct
+them, the task copies its part of that table into a scratch store, deletes the rows that it does not
+have, and then writes those that differ. A key may belong to another task than before, so no task
+writes until all have committed their deletes.
 
 A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
@@ -159,7 +160,7 @@ class ResyncJob(Job[ResyncShare]):
 
 
 class TaskResync:
-    """One task's work on one request."""
+    """Carries out one resync request in one task, batch by batch."""
 
     def __init__(
         self,

@@ -1,4 +1,7 @@
-"""Reads a store in bounded batches, and turns its entries into the updates that a table emits."""
+"""Reads a state store in resumable batches, for long jobs on a table's rows.
+
+These jobs migrate, backfill, re-emit or erase the rows.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,7 @@ class RowScan:
 
 
 class StoredRows:
-    """One partition of a table, as of its task's last commit."""
+    """Reads the committed rows of one table partition as updates that the table can emit again."""
 
     def __init__(self, node: StoreNode, store: Store) -> None:
         self._node, self._store = node, store

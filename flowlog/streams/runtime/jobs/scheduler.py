@@ -1,4 +1,6 @@
-"""Decides which job takes a step in which task. It knows no kind of job, and does no I/O.
+"""Gives long jobs, such as backfills and migrations, time slices in a worker's poll loop.
+
+It decides which job works on which task. It knows no kind of job, and does no I/O.
 
 A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """

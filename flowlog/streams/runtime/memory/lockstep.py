@@ -62,7 +62,7 @@ class _TwoClocks(VirtualClock):
 
 
 class _Transport(MemoryTransport):
-    """A transport in memory whose outputs are `BufferedOutput`s."""
+    """The connection to the cluster in memory, with `BufferedOutput`s as its producers."""
 
     def open_output(
         self, app: str, *, is_transactional: bool, stop: threading.Event, fixed_id: str = ""

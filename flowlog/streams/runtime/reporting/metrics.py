@@ -1,4 +1,4 @@
-"""A worker's report as Prometheus metrics, made at each scrape."""
+"""Exports a worker's activity report (tasks, counts, times) as Prometheus metrics at each scrape."""
 
 from __future__ import annotations
 

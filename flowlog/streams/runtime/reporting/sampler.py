@@ -77,7 +77,7 @@ def _step_of(frame: FrameType) -> str | None:
 
 @dataclass(slots=True)
 class Times:
-    """Seconds by activity and by step; see `WorkerReport` and `StepReport`."""
+    """The profile so far: seconds by activity and by step; see `WorkerReport` and `StepReport`."""
 
     thread_s: dict[str, float] = field(default_factory=lambda: dict.fromkeys(ACTIVITIES, 0.0))
     busy_s: dict[str, float] = field(default_factory=dict)

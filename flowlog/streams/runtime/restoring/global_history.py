@@ -1,7 +1,10 @@
-"""The earlier rows of a global table, for joins with `history=`.
+"""Keeps past versions of a global table's rows, so that a record joins the row as of its time.
 
-Only the table's topic stores them. Workers read it again at each start, so the topic must not be
-compacted within the history. A record fails if compaction may have removed its row.
+Joins ask for that with `history=`. A *global table* is one that every worker holds in full.
+
+Only the table's topic stores the versions durably. Workers read it again at each start, so the
+topic must not be compacted within the history. A record fails if compaction may have removed its
+row.
 """
 
 from __future__ import annotations

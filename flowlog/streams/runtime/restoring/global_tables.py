@@ -44,7 +44,7 @@ _SEVERAL_PARTITIONS: Final = (
 
 
 class GlobalRows:
-    """Keys and values as bytes, by table. Written by one thread, read by any."""
+    """The rows of a worker's global tables, as bytes. Written by one thread, read by any."""
 
     def __init__(self, tables: Sequence[GlobalTableNode]) -> None:
         self.tables = tables

@@ -1,4 +1,7 @@
-"""Predicts which tasks a worker would get. The assignor depends only on the members and what they own."""
+"""Predicts which tasks a rebalance would give a worker, so that it can copy their state early.
+
+The group's assignor depends only on the members and what they own.
+"""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ class RestoreJob:
 
 
 class Restorer:
-    """Runs restore jobs; `finished_jobs` returns the completed ones."""
+    """Restores stores in the background; `finished_jobs` returns the completed requests."""
 
     def __init__(self, transport: Transport, admin: Admin) -> None:
         self._clock = transport.clock

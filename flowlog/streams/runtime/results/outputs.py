@@ -1,4 +1,4 @@
-"""Task output, buffered per topic until the batch is done."""
+"""Buffers a task's output and changelog records by topic, until they go to the producer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`ctx.id`: a hash of the app, the step, what caused the record, and its number among those of that cause.
+"""Computes `ctx.id`, by which a user function can recognize a record that it gets again.
+
+It is a hash of the app, the step, the record's *cause* (such as an input message or a timer), and
+its number among the records of that cause.
 
 Users store these ids as idempotency keys: what is hashed must never change.
 

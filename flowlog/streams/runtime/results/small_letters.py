@@ -1,4 +1,7 @@
-"""Makes a dead letter smaller after its topic has refused it, so that it only points to its record."""
+"""Shrinks a dead letter (a failed record) that is too large for the dead-letter topic.
+
+What is left only points to the original record.
+"""
 
 from __future__ import annotations
 

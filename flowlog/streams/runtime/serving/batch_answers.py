@@ -1,4 +1,4 @@
-"""The answer of `POST /v1/batches/{table}`, through which SQL reads a table."""
+"""Serves a worker's `POST /v1/batches/{table}`, through which SQL queries read a table's rows."""
 
 from __future__ import annotations
 

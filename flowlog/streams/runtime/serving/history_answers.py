@@ -1,4 +1,7 @@
-"""The answers of a worker's routes under `/v1/aggregates`; `http_routes` describes them."""
+"""Answers HTTP queries for the events and earlier states of an event-sourced aggregate.
+
+These are a worker's routes under `/v1/aggregates`; `http_routes` describes them.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ PAGE_BYTES: Final = 16 << 20
 class HistoryAnswers:
     """Answers queries for one aggregate's events and earlier states.
 
-    It keeps the secrets of an erasable aggregate between requests.
+    It keeps the decryption keys of an erasable aggregate between requests.
     """
 
     def __init__(self, worker: ServedWorker, tables: LocalTables, table: StoreNode) -> None:

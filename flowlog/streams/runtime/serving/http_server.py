@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Pages(Protocol):
-    """An ASGI app for the paths that are not the worker's own."""
+    """An ASGI app, such as the web console, for the paths that are not the worker's own."""
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None: ...
 

@@ -1,4 +1,7 @@
-"""Reads indexes and rankings for the HTTP API, where values are text; `http_routes` describes it."""
+"""Answers HTTP queries on a table's secondary indexes and top-N rankings.
+
+Their arguments come as text; `http_routes` describes them.
+"""
 
 from __future__ import annotations
 

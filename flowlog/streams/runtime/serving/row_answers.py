@@ -1,4 +1,4 @@
-"""Turns rows into the entries and pages of a worker's HTTP API."""
+"""Formats the rows of a table query as the paged JSON responses of a worker's HTTP API."""
 
 from __future__ import annotations
 

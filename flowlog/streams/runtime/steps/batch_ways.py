@@ -83,7 +83,7 @@ class BatchWay:
 
 
 class FrameWay(BatchWay):
-    """Gives the batch to a step on frames."""
+    """The fast path for a step whose user function takes a whole batch as a data frame."""
 
     def run(self, messages: Sequence[Any]) -> None:
         """Process a batch."""

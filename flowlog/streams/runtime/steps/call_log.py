@@ -40,7 +40,7 @@ class OpenRecord:
     row: its value is the tuple of the function's arguments.
     number: its place in the queue.
     group: the `number` of the first record that came in the same batch.
-    hold_ms: the steps behind must not get beyond this stream time before they have its results.
+    hold_ms: downstream steps must not pass this stream time before they have its results.
     offsets: by topic, the task's committed offsets before it read what has led to this record.
     id_number, id: for `ctx.id`; see `RecordIds`. Only a record that was stored has the latter.
     is_called: its own call has ended. In a step with timers, calls of those may still follow.

@@ -7,8 +7,8 @@ The task goes on meanwhile. Each commit stores what has changed in the queue:
     b        runs        the record          it is called again, with the same `ctx.id`
     c        has ended   its result          that is emitted after b's
 
-The steps behind stay at the stream time of b, and other tasks are told the offsets from before b. So
-nobody finds b's result late, or takes it for processed.
+The downstream steps stay at the stream time of b, and other tasks are told the offsets from before
+b. So nobody finds b's result late, or takes it for processed.
 
 Where the records cannot be stored, the queue `is_waiting`: its task stands still until it is empty.
 """
@@ -61,7 +61,7 @@ _NOT_STORED: Final = (
 class CallTools:
     """What a step's queue gets from its task.
 
-    then: runs the steps behind it over its results.
+    then: runs the downstream steps over its results.
     time_ms: the stream time that the step had at the last commit.
     """
 

@@ -2,6 +2,8 @@
 
 It connects the *stages*, the steps that buffer rows, with the *segments*, the generated code that runs
 between them.
+
+At a commit, it writes their changed state to the changelogs and then to the stores.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Lets the worker act between two calls of the app's functions, in the middle of a batch.
+"""Lets a worker stay in its consumer group during a long batch, or end that batch early.
 
-`Pace` cannot keep every batch short. One record may close any number of windows, fire as many timers
-or make as many results, each for a slow step. So every loop that calls the app's functions has this
-line, which costs a few nanoseconds:
+It gives the worker a callback between two calls of the app's functions.
+
+Batch sizing (`Pace`) cannot keep every batch short. One record may close any number of windows,
+fire as many timers or make as many results, each for a slow step. So every loop that calls the
+app's functions has this line, which costs a few nanoseconds:
 
     if pulse.is_due: pulse.beat()
 """

@@ -1,4 +1,7 @@
-"""Stages: the steps of a task that buffer rows (tables, joins, async steps) and emit results.
+"""Runs a task's *stages*, the steps that buffer rows (tables, joins, async steps).
+
+An *operator* has the logic and state of a table or join. Its stage feeds it rows and stream time,
+passes on its results, and flushes it at a commit.
 
 A *segment* is a run of consecutive steps that is compiled into one generated function.
 """

@@ -1,4 +1,4 @@
-"""Where the steps of a task put their records: results, `ctx.send`, and those that failed."""
+"""Routes the results, `ctx.send` records and failures of a task's steps to its output buffers."""
 
 from __future__ import annotations
 

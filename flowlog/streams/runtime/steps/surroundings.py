@@ -1,4 +1,4 @@
-"""What all tasks of one worker share."""
+"""Bundles what all tasks of a worker share, such as the topology, clock and memory budget."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The async calls of one task, and what the task may do while they run.
+"""Tracks a task's unfinished async calls, to decide when it may read, commit and advance time.
 
 A *stage* is a step that buffers rows, such as a table, a join or an async step. A *call* is one run of
 a step's user function, beside the worker's loop.

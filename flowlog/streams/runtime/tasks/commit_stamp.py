@@ -1,4 +1,7 @@
-"""What each commit of a task says about itself: its number, and the task's tables."""
+"""Adds a commit number and the names of a task's tables to its offset commit metadata.
+
+From these, the task's next owner detects lost commits and new tables.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""Checks that a task's topics are co-partitioned.
+"""Samples input keys to check that a task's topics are co-partitioned.
 
 Java clients and flowlog partition by murmur2; librdkafka defaults to CRC-32. If a join mixes the
 two, most records silently find no match. If both write to one topic, a key lands in two partitions
 and appears twice in a table.
+
+The sampled records also feed the warnings about differently spelled keys and JSON field names.
 """
 
 from __future__ import annotations
@@ -107,7 +109,7 @@ class PlacementCheck:
 
 
 class KeySample:
-    """Some keys of one topic, and where they were found."""
+    """Samples one topic's keys, to detect producers that put a key into different partitions."""
 
     def __init__(self, partition_count: int) -> None:
         self._count = partition_count

@@ -1,4 +1,4 @@
-"""The rows that tables have before their first input, such as the total of no rows."""
+"""Writes the rows that tables must have before any input, such as an overall count of 0."""
 
 from __future__ import annotations
 

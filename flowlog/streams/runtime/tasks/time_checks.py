@@ -57,7 +57,10 @@ _AFTER_WRITING: Final = (
 
 
 class AheadCheck:
-    """Applies a `Horizon` to one clock of a task."""
+    """Decides whether a record's time is too far in the future to advance stream time.
+
+    It applies a `Horizon` to one clock of a task.
+    """
 
     __slots__ = ("_clock", "_name", "_task", "horizon", "latest_ms", "limit_ms")
 

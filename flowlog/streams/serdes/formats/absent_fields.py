@@ -1,4 +1,4 @@
-"""Avro has no absent fields, so a key that a `TypedDict` may lack is written as null."""
+"""Maps the keys that a `TypedDict` may lack to nulls and back, because Avro has no absent fields."""
 
 from __future__ import annotations
 

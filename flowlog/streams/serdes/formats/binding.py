@@ -19,7 +19,10 @@ T = TypeVar("T")
 
 
 class Place(NamedTuple):
-    """The keys or the values of one topic. `subject` is TOPIC-key or TOPIC-value."""
+    """Where a format is used: the keys or values of one topic, with the app's schema registry.
+
+    `subject` is TOPIC-key or TOPIC-value.
+    """
 
     link: RegistryLink
     subject: str

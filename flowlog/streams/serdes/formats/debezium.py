@@ -1,4 +1,6 @@
-"""Debezium's keys and change events, from Kafka Connect's JSON converter or from an Avro converter.
+"""Reads and writes Debezium's keys and change events, so that an app sees plain database rows.
+
+It reads those of Kafka Connect's JSON converter and of an Avro converter.
 
 With `schemas.enable`, the JSON is {"schema": ..., "payload": ...}. An event has `op` and the row `after`.
 """

@@ -1,4 +1,7 @@
-"""The values of Debezium's columns as Python's: by the column's schema, or else by the field's type."""
+"""Converts the column values in Debezium's change events, such as decimals and times, to Python.
+
+It follows the column's schema, or else the type of the field in the user's class.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""JSON with Confluent's framing. Reading needs no registry: the class decides what is valid."""
+"""The codec of `fl.json_schema`: JSON with the framing of Confluent's schema registry.
+
+Reading needs no registry: the user's class decides what is valid.
+"""
 
 from __future__ import annotations
 

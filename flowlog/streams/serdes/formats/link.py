@@ -127,7 +127,10 @@ def writer_schema(registry: AnyRegistry, schema_id: int, kind: SchemaType) -> An
 
 
 class Cached(Generic[T]):
-    """What a serde has made of the registry's answers, by key. Another registry starts afresh."""
+    """Caches what a serde derives from the schema registry, such as a decoder for each schema id.
+
+    Another registry starts afresh.
+    """
 
     def __init__(self, link: RegistryLink, make: Callable[[AnyRegistry, Any], T]) -> None:
         self._link = link

@@ -2,6 +2,8 @@
 
 A closed window has the time of its last record, but is emitted later. Downstream steps that depend
 on time must lag by as much: in the same task see `Stage.delay_ms`, in others `Repartition`.
+
+It also finds the steps that must not get a record whose time is too far in the future.
 """
 
 from __future__ import annotations

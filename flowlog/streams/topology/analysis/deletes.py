@@ -1,7 +1,8 @@
-"""Where deletes go: which steps pass them on, and how a repartition topic carries them.
+"""Finds which steps pass deletes (tombstones) on, and marks deletes in repartition topics.
 
-Such a topic carries deletes if a step with state behind it takes them. A delete has a header there,
-because a writer's signature turns a null value into an empty one; see `progress`.
+Such a topic carries deletes if a downstream step with state takes them. A delete has a header
+there, because the writer's *signature*, bytes that it appends to each value, turns a null value
+into an empty one; see `progress`.
 """
 
 from __future__ import annotations

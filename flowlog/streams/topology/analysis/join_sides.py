@@ -1,4 +1,4 @@
-"""Finds the topics whose keys meet in a join."""
+"""Finds the input topics on each side of a join, so that their keys can be checked to match."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Loops: tasks that read, through repartition topics, what they wrote themselves.
+"""Finds *loops*: tasks that read, through repartition topics, what they wrote themselves.
 
 The graph of steps has no cycles. But a table that is joined twice by different keys puts both joins in
 one task, with a repartition topic between them. Such a task must not wait for itself:

@@ -1,8 +1,9 @@
-"""Which repartition topics a run can do without, if it keeps nothing and has one partition.
+"""Finds the repartition topics that `flowlog run` can skip on one partition, if it keeps no state.
 
-There, such a topic moves no record to another partition. But it also gives the steps behind it a time of
-their own, a checked copy of each value, and a place for their dead letters to name. So it is dropped
-only in two cases, in which none of that matters. See docs/decisions/0210-end-of-input.md.
+There, such a topic moves no record to another partition. But it also gives the downstream steps a
+time of their own, a checked copy of each value, and a place for their dead letters to name. So it
+is dropped only in two cases, in which none of that matters. See
+docs/decisions/0210-end-of-input.md.
 """
 
 from __future__ import annotations
