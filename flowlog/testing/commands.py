@@ -1,4 +1,7 @@
-"""A command in a `WorkerSimulation`: blocking code that uses an `Admin`, and which can be killed."""
+"""Runs an admin command, such as a reset, in a `WorkerSimulation`, where a test can kill it midway.
+
+A command is blocking code that uses an `Admin`.
+"""
 
 from __future__ import annotations
 

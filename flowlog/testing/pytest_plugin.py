@@ -1,4 +1,4 @@
-"""pytest fixtures that come with flowlog: a broker, fresh topics.
+"""pytest fixtures that come with flowlog: a broker, a cluster of three, and fresh topics.
 
 `flowlog_broker` is one real broker for the whole test session, in a process of its own on
 loopback, with its data in a temporary folder; give `flowlog_broker.bootstrap` to any Kafka

@@ -1,4 +1,4 @@
-"""Several workers of an app in one thread, with faults. A seed decides everything.
+"""Deterministic simulation testing: runs an app's workers in one thread, with seeded faults.
 
 The workers run the real loop on a cluster in memory. They start, stop, die and freeze, also in the
 middle of a commit; commits are refused, and state folders are lost. Time is virtual. The real

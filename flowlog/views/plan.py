@@ -1,6 +1,7 @@
-"""The logical plan of a view: a tree of relations over bags of rows.
+"""The logical query plan of an SQL view: a tree of relational operators over multisets of rows.
 
-A column keeps its `Ref` on its way up, so no node depends on the order of its input's columns.
+A column keeps its `Ref` (table label and name) on its way up, so no node depends on the order
+of its input's columns.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Normalizes an SQL view's expressions over event time, however spelt, to sums in milliseconds."""
+"""Normalizes an SQL view's expressions over event time, however spelt, to sums in milliseconds.
+
+The planner compares these sums to recognize windows and the bounds of interval joins.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Server-sent events: their lines, and the response that carries them."""
+"""Encodes server-sent events (SSE), and makes the HTTP response that streams them."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Watches the answer to a caller: it withholds what no rule has allowed, and ends feeds in time.
+"""Enforces authorization on HTTP responses: withholds a success that no access rule has allowed.
 
-A *feed* is one client's subscription to changes.
+It also ends a feed once its caller's login or right is gone.
+
+A *feed* is one client's subscription to changes, as server-sent events.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds out who sends a request: the holder of a token, or a user of the cluster. Probes stay open.
+"""HTTP authentication, by shared token or as a user of the cluster. Health probes need no login.
 
 Programs send a token as `Authorization: Bearer` or as the password of `Basic`, and a user's password
 as `Basic`. A browser gets a login page, and then a cookie that names a session of this server.

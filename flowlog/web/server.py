@@ -1,4 +1,7 @@
-"""An HTTP server in a thread of its own. uvicorn is imported only when it starts."""
+"""The embedded HTTP server of flowlog's processes, with TLS, host checks and authentication.
+
+It runs uvicorn in a thread of its own, and imports it only when it starts.
+"""
 
 from __future__ import annotations
 

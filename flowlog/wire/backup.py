@@ -1,4 +1,6 @@
-"""flowlog's question in DescribeLogDirs: where do your logs end, and what is the metadata?
+"""flowlog's extension of DescribeLogDirs for consistent backups.
+
+A backup asks each broker for its log end offsets and metadata, and to pause writes and compaction.
 
 Question and answer are MessagePack in a tagged field; see `schema.OWN_FIELDS`. Other brokers ignore
 the field, and their response lacks ours. `flowlog/backup/cut.py` explains how they are used.

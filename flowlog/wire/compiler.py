@@ -1,4 +1,4 @@
-"""Kafka protocol: compile a reader or a writer for one message at one version.
+"""Generates the Python code that decodes or encodes one Kafka protocol message at one version.
 
 Each struct is read by a function `read_<struct>(buffer, position, end, budget)` that returns an
 instance of its class and the position after it. Neighbouring fields of fixed size are unpacked
@@ -30,7 +30,7 @@ _INDENT: Final = "    "
 
 
 class Source:
-    """Lines of a module, and the globals they need."""
+    """Collects and compiles generated Python source, with the globals that it needs."""
 
     def __init__(self, **known: Any) -> None:
         self._lines: list[str] = []

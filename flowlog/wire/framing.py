@@ -1,4 +1,7 @@
-"""Frames: each message on a connection follows its size, four bytes, signed, big-endian."""
+"""Kafka protocol: splits a connection's bytes into frames, and handles request and response headers.
+
+In a frame, a message follows its size: four bytes, signed, big-endian.
+"""
 
 from __future__ import annotations
 

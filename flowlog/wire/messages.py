@@ -1,4 +1,6 @@
-"""The message classes by name: `messages.metadata.MetadataResponseTopic(name="a")`.
+"""Dataclasses for Kafka's protocol messages, built on demand from the `kio` library's schemas.
+
+Get one by name: `messages.metadata.MetadataResponseTopic(name="a")`.
 
 The first name is the API or data message in kio's spelling (`list_offsets`,
 `consumer_protocol_subscription`), the second one of its classes. Nothing is built or imported

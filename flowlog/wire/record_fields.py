@@ -1,4 +1,6 @@
-"""The primitive fields of Kafka's record formats, big-endian: strings, bytes, integers.
+"""Encodes and decodes the fields in Kafka's internal records, such as those of `__consumer_offsets`.
+
+These are strings, bytes, big-endian integers, arrays and tagged fields.
 
 Source: the protocol guide's primitive types; `Readable` and `Writable` in apache/kafka, clients.
 """

@@ -1,4 +1,7 @@
-"""The tagged field of DescribeLogDirs that lists a data directory's set-aside records, as JSON."""
+"""Reports a broker's set-aside records: JSON in our own tagged field of DescribeLogDirs.
+
+These are records that a replica had and its leader lacks, which were saved in a separate folder.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Small Produce requests that repeat the previous one, except for the partition and the batch.
+"""The broker's fast path for small Produce requests that differ only in partition and batch.
 
     size, key, version | correlation id | client id … topic | partition, length, batch | tags
 

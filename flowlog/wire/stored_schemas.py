@@ -1,4 +1,4 @@
-"""The file in which a build stores the schemas of all messages, so that no start imports kio's classes.
+"""A build-time cache of Kafka's message schemas, which saves the slow import of `kio`'s classes.
 
 Its first line says what it was made from. Each other line has a key, a tab and one schema as JSON.
 A file that is missing, or was made from anything else, counts as empty; `schema` then asks kio.

@@ -1,4 +1,4 @@
-"""flowlog's question in ListOffsets: which records wait behind this offset, and since when?
+"""flowlog's ListOffsets extension for consumer lag: how many records are unread, and for how long.
 
 It is a request for the latest offset with a tagged field more; see `schema.OWN_FIELDS`. Other brokers
 ignore the field, and their response lacks ours. A partition may be named with several offsets.
@@ -26,7 +26,7 @@ Position = tuple[str, int, int]
 
 
 class Unread(NamedTuple):
-    """The records that wait behind an offset.
+    """The unread records of a partition, from a given offset on.
 
     `waited_ms` is how long the oldest has waited. With `is_lower_bound` it may have waited longer.
     """

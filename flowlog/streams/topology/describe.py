@@ -1,4 +1,4 @@
-"""A topology as plain data, for people and for JSON."""
+"""Describes a compiled app's steps, topics and stores as JSON data, as for `flowlog topology`."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ STEP_NAMES: Final = "__flowlog_steps__"
 
 @dataclass(frozen=True, slots=True)
 class Gate:
-    """A place where records that are too far ahead are kept from the steps that depend on time.
+    """A place where records dated too far in the future are kept from time-dependent steps.
 
     steps: the steps that would get them, up to those that depend on time.
     late_topics: the `late=` topics of those that would get their values unchanged.
@@ -65,7 +65,7 @@ UNREAD: Final = InputNames("key", None, "time", "headers", None)
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """Generated code, and what a task has to pass to its `make`.
+    """A segment's generated code, and what a task passes to the factory `make` to get its function.
 
     parameters: every name that `make` takes.
     constants: functions and encoders.

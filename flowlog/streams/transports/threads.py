@@ -9,7 +9,7 @@ from flowlog.streams.ports import Work
 
 
 class WorkThread:
-    """A `Background` in a thread of its own, which starts at once."""
+    """Runs a generator in a new thread, and pauses for the seconds that it yields; a `Background`."""
 
     def __init__(self, name: str, work: Work) -> None:
         self._woken = threading.Event()

@@ -1,4 +1,4 @@
-"""Open hopping windows as panes, so that a record changes a few rows however many windows it is in.
+"""Stores open hopping windows as shared partial aggregates, so that a record changes only a few rows.
 
 A *pane* has a key's state for a stretch of time. Those of level 0 are the parts that all windows are made of,
 and each further level joins eight of the level below. A record goes into one pane of each level, and a window
@@ -68,7 +68,7 @@ def add_row(flushed: Flushed, row_key: bytes, value: bytes | None, timestamp_ms:
 
 @dataclass(frozen=True)
 class Panes:
-    """The panes of one table, and the functions of its states."""
+    """Computes which panes make up a table's windows, and reads and merges their states."""
 
     window: HoppingWindow
     init: Callable[[], Any]

@@ -36,7 +36,10 @@ _NO_END: Final = pack_start(-1)
 
 
 class SessionLog:
-    """The `LogForm` of a store with sessions. A *name* is the key of the row that gives a session's end."""
+    """Converts sessions between their store rows and their changelog records; a `LogForm`.
+
+    A *name* is the key of the row that gives a session's end.
+    """
 
     def __init__(self, wait_ms: int, store: Store) -> None:
         self._wait_ms, self._store = wait_ms, store

@@ -1,4 +1,4 @@
-"""Reads windows of any kind from a store."""
+"""Reads a windowed table's windows from its state store, by key range and time range."""
 
 from __future__ import annotations
 

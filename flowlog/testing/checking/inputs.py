@@ -1,4 +1,4 @@
-"""The input of `check`: collected once, and written again in every run."""
+"""The test records and clock steps of `fl.testing.check`, collected once and replayed in every run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""One run of `check`: the records go to simulated workers one at a time, as in `app.test()`.
+"""Runs an app on simulated workers for `fl.testing.check`, with or without injected faults.
+
+The records go to the workers one at a time, as in `app.test()`.
 
 A fault delays a record. If later ones overtook it, a correct app could give other results, so each
 record is finished before the next is written. For the same reason the wall clock stands still.

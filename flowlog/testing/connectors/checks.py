@@ -1,5 +1,7 @@
-"""Connector test kit: feeds numbered records through a connector, with a fault in each portion, and
-counts what arrives.
+"""Connector test kit: checks that a source or sink keeps its delivery guarantee under crashes.
+
+It feeds numbered records through the connector, with a fault in each portion, and counts what
+arrives.
 """
 
 from __future__ import annotations

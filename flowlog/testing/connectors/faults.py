@@ -1,4 +1,7 @@
-"""Connector test kit: a broker and workers for one connector, and the faults that they suffer."""
+"""Connector test kit: a broker and workers for one connector, and the faults that they suffer.
+
+A *zombie* is a worker that is paused until another has taken over, and then resumes.
+"""
 
 from __future__ import annotations
 

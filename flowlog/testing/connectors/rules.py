@@ -1,6 +1,6 @@
-"""Connector test kit: checks that a connector is safe on a system that others use too.
+"""Connector test kit: checks how a connector handles bad records, outages, restarts and removal.
 
-It needs no broker and no worker.
+These rules make it safe on a system that others use too. The checks need no broker or worker.
 """
 
 from __future__ import annotations

@@ -49,7 +49,7 @@ class RecordKey:
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """A step, and the work without state that is still to be done on what it emits.
+    """A compiled part of a plan: its last step, and the filters and projections still to apply.
 
     That work waits for the next step that is needed anyway, so that it costs no step of its own.
 

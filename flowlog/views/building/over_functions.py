@@ -1,6 +1,9 @@
-"""The window functions of SQL views: an `OverFunction` for each rank and each kind of frame.
+"""Computes the window functions (`OVER`) of SQL views: ranks, aggregates and those like `lag`.
 
-Their states are stored, and so must stay compatible.
+There is an `OverFunction` for each rank and each kind of frame. It passes a state from row to row,
+in a *sweep* over the sorted partition. *Peers* are rows that tie in the ORDER BY.
+
+The states are stored, and so must stay compatible.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The rows that a view shows: dicts with known column types, or objects of the user's class."""
+"""Builds an SQL view's output rows: dicts with known column types, or objects of the user's class."""
 
 from __future__ import annotations
 

@@ -42,7 +42,10 @@ _CLOCK: Final = Column("now", NOW.type, "\0clock")
 
 
 class RowChanges:
-    """The `ClockRules` for tuples of some columns, which become `values` while the condition holds."""
+    """Evaluates a row at a given time, and finds when its result may next change; see `ClockRules`.
+
+    A row is a tuple of `columns`. Its result is `values`, while the condition holds.
+    """
 
     def __init__(
         self, columns: Sequence[Column], condition: Expr | None, values: Sequence[Expr]

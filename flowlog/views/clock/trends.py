@@ -1,4 +1,8 @@
-"""Finds how often an expression with `now()` changes, and where it ends up, whatever the row."""
+"""Static analysis of an SQL view's expressions with `now()`, whatever the row.
+
+It finds how often they change, to refuse those that change each second. It also finds whether a
+condition ends up false for good, so that old rows need not be kept.
+"""
 
 from __future__ import annotations
 

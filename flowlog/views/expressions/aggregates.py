@@ -1,4 +1,4 @@
-"""SQL's aggregates, as columns of one `fl.agg` and expressions over its results.
+"""Type-checks an SQL view's aggregates, and compiles them to one `fl.agg` and expressions over it.
 
 The same plan serves a stream and changing rows. Decimals and squares are summed as integers, so that
 taking a row back leaves nothing behind.

@@ -1,4 +1,4 @@
-"""Casts: those that a query writes, and those that bring several values to one type."""
+"""Type conversion in SQL views: explicit casts, and implicit ones that bring values to one type."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`now()` in expressions. Its other names are casts of it, so `current_date` is the day in UTC.
+"""`now()` in SQL views. Its other names are casts of it, so `current_date` is the day in UTC.
 
 No code computes it: `rewrites.clock` moves each expression that has it into a step that knows the time.
 """

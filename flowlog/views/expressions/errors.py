@@ -1,4 +1,4 @@
-"""The errors of a view: at its declaration, and for a row."""
+"""The errors of an SQL view: unsupported SQL when it is declared, and bad values while it runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`->>`: a field of JSON, as the text that DuckDB gives."""
+"""The `->>` operator of SQL views: extracts a JSON field, as the text that DuckDB would give."""
 
 from __future__ import annotations
 

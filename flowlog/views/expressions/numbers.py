@@ -1,4 +1,4 @@
-"""What DuckDB does with numbers, where Python does something else. Generated code calls these."""
+"""DuckDB's arithmetic, rounding and numeric casts in Python, for the generated code of SQL views."""
 
 from __future__ import annotations
 

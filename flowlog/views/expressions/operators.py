@@ -1,4 +1,4 @@
-"""The type rules and the code of operators, and of the functions that take values of many types.
+"""The type rules and Python code of SQL views' operators, and of generic functions like `coalesce`.
 
 A rule takes a name and arguments. It gives None if it has no form for their types.
 """

@@ -1,4 +1,4 @@
-"""Calls of the app's own Python functions, whose annotations give their SQL types."""
+"""User-defined functions in SQL views: calls the app's Python functions, typed by their annotations."""
 
 from __future__ import annotations
 

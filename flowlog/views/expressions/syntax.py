@@ -1,4 +1,7 @@
-"""From SQLGlot's nodes to typed expressions. A node, or a part of one, that is not named here is refused."""
+"""Binds an SQL view's expressions: turns SQLGlot's syntax nodes into typed `Expr` trees.
+
+A node, or a part of one, that is not named here is refused.
+"""
 
 from __future__ import annotations
 

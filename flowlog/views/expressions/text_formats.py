@@ -1,4 +1,4 @@
-"""`printf` and `format`, for the placeholders that Python fills in as DuckDB does."""
+"""`printf` and `format` in SQL views, for the placeholders that Python fills in as DuckDB does."""
 
 from __future__ import annotations
 

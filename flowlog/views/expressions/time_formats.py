@@ -1,4 +1,7 @@
-"""`strptime`, as DuckDB reads text. Python's own depends on the locale, and takes other text."""
+"""`strptime` in SQL views, which parses times as DuckDB does.
+
+Python's own depends on the locale, and accepts other text.
+"""
 
 from __future__ import annotations
 

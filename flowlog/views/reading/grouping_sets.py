@@ -1,4 +1,4 @@
-"""Reads ROLLUP, CUBE and GROUPING SETS.
+"""Translates an SQL view's ROLLUP, CUBE and GROUPING SETS into its query plan.
 
 One fold has the groups of all sets: each row reaches it once for each set, with that set's number. The empty
 set is a total of its own, because it has a row for no input too.

@@ -1,4 +1,4 @@
-"""Reads a select list, and names its columns."""
+"""Binds the select list of an SQL view: expands `*`, and names the result's columns."""
 
 from __future__ import annotations
 

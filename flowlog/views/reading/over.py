@@ -1,4 +1,6 @@
-"""Reads the functions with OVER that depend on an order, except `row_number`, which may be a top N.
+"""Translates an SQL view's ordered window functions (OVER) into its query plan.
+
+`ranks.py` handles `row_number`, which may be a top N.
 
 What a stream could compute in the order of its event time becomes an `Over`, and all else a `TableOver`.
 The rewrites know which inputs have an event time, and make the other `Over`s a `TableOver` too.
@@ -84,7 +86,7 @@ def _without_null_rule(function: Node) -> Node:
 
 @dataclass(frozen=True, slots=True)
 class _Window:
-    """The PARTITION BY and ORDER BY of one function."""
+    """Plans one window function, given its PARTITION BY and ORDER BY."""
 
     select: Select
     node: Node

@@ -1,4 +1,7 @@
-"""Reads aggregates over a whole partition, such as `sum(x) over (partition by k)`: a group and a join."""
+"""Plans an SQL view's aggregates over a whole window partition, as a GROUP BY and a join.
+
+An example is `sum(x) over (partition by k)`.
+"""
 
 from __future__ import annotations
 

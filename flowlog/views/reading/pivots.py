@@ -1,4 +1,4 @@
-"""Reads PIVOT with a list of values, as GROUP BY with a filtered aggregate for each value."""
+"""Rewrites an SQL view's PIVOT as GROUP BY, with a filtered aggregate for each listed value."""
 
 from __future__ import annotations
 

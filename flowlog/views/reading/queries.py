@@ -1,4 +1,7 @@
-"""Reads a whole query: WITH, UNION, EXCEPT, INTERSECT and parentheses."""
+"""Translates an SQL view's parsed query into a query plan.
+
+This entry point handles WITH, UNION, EXCEPT, INTERSECT and parentheses; `Select` does each SELECT.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ _ENDING = "with_ order limit offset"
 
 
 class Reader:
-    """Reads the queries of one view."""
+    """Translates the query of one view, and its subqueries, into plans."""
 
     def __init__(
         self, find_source: Callable[[str], Source], functions: Functions, app: str

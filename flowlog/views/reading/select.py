@@ -1,4 +1,4 @@
-"""Reads one SELECT, clause by clause.
+"""Translates one SELECT of an SQL view into a query plan, clause by clause.
 
 All expressions are first bound to the columns of FROM, with the calls of aggregates in them. A `Lift` then
 restates those that come after GROUP BY by the columns of the groups.

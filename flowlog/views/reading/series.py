@@ -1,4 +1,7 @@
-"""Reads `unnest` and series. A few constant values, such as the months of a report, become VALUES."""
+"""Translates an SQL view's `unnest`, `range` and `generate_series` into its query plan.
+
+A few constant values, such as the months of a report, become VALUES.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Reads the subqueries in expressions. Each becomes a join, which `rewrites.decorrelation` completes."""
+"""Translates an SQL view's scalar, EXISTS, IN, ANY and ALL subqueries into joins in its plan.
+
+`rewrites.decorrelation` completes these joins.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Parses a view's text, and checks which parts of a node of SQLGlot are given."""
+"""Parses a view's SQL with SQLGlot, and makes the errors for syntax that views do not support."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Reads the syntax that only streams have: OVER with a frame, ASOF JOIN, and `range` for hopping windows."""
+"""Translates an SQL view's event-time syntax into its query plan.
+
+That is OVER with a frame, ASOF JOIN, and the cross join with `range` that makes hopping windows.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Moves the conditions by which a subquery reads the enclosing query up into the join of the two."""
+"""Rewrites an SQL view's correlated subqueries as plain joins, which can be updated incrementally.
+
+The conditions by which a subquery reads the enclosing query move up into the join of the two.
+"""
 
 from __future__ import annotations
 

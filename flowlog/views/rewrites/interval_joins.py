@@ -1,4 +1,7 @@
-"""Finds the bounds that a join's conditions set on the event times of its two streams."""
+"""Recognizes interval joins in an SQL view, which need to keep records only for a limited time.
+
+Their conditions bound the distance between the event times of two streams.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Turns a table's aggregates over a RANGE such as the last 7 days into a join and a GROUP BY."""
+"""Rewrites an SQL view's RANGE window aggregates on a table as a self-join and a GROUP BY.
+
+An example of such a frame is the last 7 days.
+"""
 
 from __future__ import annotations
 

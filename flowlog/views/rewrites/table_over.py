@@ -1,4 +1,7 @@
-"""Gathers the functions with OVER that do not go by event time, so that one sorted store serves each order."""
+"""Merges an SQL view's window functions (OVER), so that one sorted store serves each order.
+
+This is for those that cannot be computed in event-time order. They become `TableOver` plan nodes.
+"""
 
 from __future__ import annotations
 

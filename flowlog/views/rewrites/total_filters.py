@@ -1,4 +1,6 @@
-"""Turns a join that only compares rows with a total into a filter: `x > (select avg(x) from t)`.
+"""Optimizes an SQL view's comparisons with a *total*, an aggregate without GROUP BY.
+
+A join that only makes such a comparison becomes a filter: `x > (select avg(x) from t)`.
 
 Its results do not have the total, so a change of that concerns only the rows between its old and new value.
 """

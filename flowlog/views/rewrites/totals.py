@@ -1,4 +1,6 @@
-"""Makes every source row reach an aggregate without GROUP BY, even a row that does not count.
+"""An SQL view rewrite that is kept for compatibility with stored plans.
+
+It makes every source row reach an aggregate without GROUP BY, even a row that does not count.
 
 The sources of a view that it reads count as its own. The fold has its row without that, by its
 `first_key`. But the stored plans of views have this form, and their stores depend on it.

@@ -1,4 +1,6 @@
-"""Turns a join with VALUES into expressions over the other side, because no step emits rows by itself.
+"""Removes VALUES from an SQL view's query plan, because no step emits rows by itself.
+
+A join with VALUES becomes expressions over the other side.
 
 Where its own rows must show, the other side is a total of one of the view's sources, which always has its row.
 

@@ -1,6 +1,8 @@
-"""Finds the tasks whose commits a worker follows, because other tasks go by their progress.
+"""Finds the upstream tasks whose commits a worker monitors, to know how far their output has come.
 
-These write a repartition topic, or an *own input*: an ordinary topic that the app also reads.
+Downstream tasks need that to advance event time and to read records in timestamp order.
+
+A watched task writes a repartition topic, or an *own input*: an output that the app also reads.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from .loops import inputs_behind
 class WatchedWriter(NamedTuple):
     """A task that writes a topic, its number among the writers, and the inputs that it waits for.
 
-    circular: those of its inputs that lie behind the own input that it writes.
+    circular: those of its inputs that are downstream of the own input that it writes.
     """
 
     number: int

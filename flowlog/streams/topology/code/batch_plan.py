@@ -1,6 +1,8 @@
-"""Decides whether a task can take its topic's batches as columns; `runtime/steps/batch_ways` does it.
+"""Plans the fast path on which a task processes a batch as columns, and not record by record.
 
-It can if the records go only to one step on frames. It also can if they pass only simple filters
+`runtime/steps/batch_ways` runs the plan.
+
+It applies if the records go only to one step on data frames, or if they pass only simple filters
 and key functions (see `column_functions`), and end in repartition topics or in steps that have a
 `group_fold`.
 
@@ -39,7 +41,7 @@ class BatchStep:
 
     selector: see `Node.selector`.
     written: the repartition topic that takes its records.
-    sole_reader: the table behind that topic, if it has a `combiner`.
+    sole_reader: the table that reads that topic, if it has a `combiner`.
     """
 
     node: Node

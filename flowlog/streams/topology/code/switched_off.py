@@ -1,4 +1,6 @@
-"""Generates an app's code without some of its steps. Its topics, tasks and stores stay the same.
+"""Generates an app's code without some of its steps, such as those that a rebuild need not run.
+
+The app's topics, tasks and stores stay the same.
 
 A *segment* is a run of consecutive steps that is compiled into one generated function.
 """

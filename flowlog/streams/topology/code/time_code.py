@@ -153,7 +153,7 @@ class TimeWriter(CodeWriter):
 
 
 class AheadMark(int):
-    """The stream time in the row of a record that is too far ahead: its results are so too."""
+    """A stream time whose type flags a buffered record, and its results, as too far in the future."""
 
 
 def _passes_ahead_on(node: Node) -> bool:

@@ -1,4 +1,8 @@
-"""Writes the lines of a generated function and tracks the external names that they use."""
+"""Builds and compiles the Python source of a *segment*: one function that runs several app steps.
+
+`fuse.py` decides what the lines say. The source defines a factory, `make`, which takes the objects
+that the lines use and returns the function.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +61,7 @@ class Cursor:
 
 
 class CodeWriter:
-    """Lines, the step that each belongs to, and the names of the parameters of `make`."""
+    """Collects a segment's source lines, the step of each, and the parameters of its factory."""
 
     def __init__(self, name: str, constants: Mapping[str, Any]) -> None:
         self._name = name

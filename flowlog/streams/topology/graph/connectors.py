@@ -1,4 +1,4 @@
-"""The sources and sinks of an app, and the names of what they keep in the cluster.
+"""An app's declared source and sink connectors, and the names of their topics and consumer groups.
 
 The names leave out the app's version: a new version goes on where the old one stopped.
 """

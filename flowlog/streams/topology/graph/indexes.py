@@ -1,4 +1,4 @@
-"""The indexes and rankings that are declared on a table, and how they read their values from a row."""
+"""The secondary indexes and top-N rankings declared on a table, and how they read a row's fields."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The functions under `@table.migrate`, as a chain from the oldest type of a state to its current one.
+"""Orders and applies the `@table.migrate` functions, which convert stored state to a newer type.
 
 A type is recognized by its fields, because the old class is renamed in the same change.
 See docs/decisions/0010-changing-a-running-app.md.

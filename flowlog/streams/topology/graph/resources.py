@@ -1,4 +1,7 @@
-"""The resources that an app declares, and which of them a parameter `fl.Resource[T]` gets."""
+"""Dependency injection: matches a step's `fl.Resource[T]` parameters to `@app.resource` functions.
+
+A *resource* is an object that steps share, such as an HTTP client or a database pool.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A sink's topic may still hold rows from before a migration, so a header says which type a row has."""
+"""Lets a table's sink connector decode rows that were written before the table's type was migrated.
+
+The sink's topic may still hold such rows, so a header says which type a row has.
+"""
 
 from __future__ import annotations
 

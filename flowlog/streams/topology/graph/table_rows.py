@@ -1,4 +1,4 @@
-"""Rekeying a table's rows: each change carries the old and the new value.
+"""Rekeys a table's changes, with their old and new values, for `group_by` and foreign-key joins.
 
 When a table is grouped by a new key, a changed row is subtracted from its old group and added to
 its new one, so a count counts rows, not changes. In the repartition topic a change is two values,

@@ -1,4 +1,4 @@
-"""A topic, or a pattern of topics, as the app declares it."""
+"""A topic or topic pattern as the app declares it, and the readers of its event time (`ts=`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fields of a stored type, and whether another type can read what it has written."""
+"""Schema compatibility checks: records a type's fields, to tell if new code can read the old data."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _ALSO_READ_AS: Final = {
 
 
 class FieldForm(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One place in a type.
+    """The schema of one place in a type: a field, a collection's items, or the value itself.
 
     kinds: the `Kind`s of its values. A member of an enum is like "text=paid".
     record: the path of the record that it is a field of; None for other places, such as a list's items.

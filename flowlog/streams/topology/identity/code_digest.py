@@ -1,6 +1,6 @@
-"""A digest of functions together with what they read: constants, helper functions and classes.
+"""Detects code edits by hashing functions with the constants, helpers and classes that they use.
 
-Those of `checksums` cover only a function's own code, because a difference there stops the app.
+The `checksums` cover only a function's own code, because a difference there stops the app.
 A different digest only rebuilds an index, so it covers as much as it can.
 """
 

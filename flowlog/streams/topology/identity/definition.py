@@ -1,4 +1,4 @@
-"""An app's definition: what its stored state depends on, and how two definitions differ.
+"""Records what an app's stored state depends on (its *definition*), to detect incompatible new code.
 
 Workers store it in the app's definition log, and each commit has its id. Rationale and alternatives:
 docs/decisions/0010-changing-a-running-app.md.

@@ -1,4 +1,4 @@
-"""Checksums of the constants and helper functions that a store's functions use, by their names.
+"""Detects edits of the constants and helpers that a store's functions use, by a checksum of each.
 
 Workers compare these with each other's, so a constant counts by the source text that assigns it. Its value,
 which a `CodeDigest` takes, may be a cache, a counter, a host's name or the time of the start.

@@ -1,4 +1,7 @@
-"""The form of a stored state: its key, value and window types. A `Definition` has it, as text."""
+"""Detects incompatible changes of a store's key, value and window types between deployments.
+
+A *form* is the text that names these types. The app's stored `Definition` has one for each store.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which view a step or a store is a part of. Listings for users name the view once, and not its parts."""
+"""Maps generated steps and stores to their SQL view, so that listings show only the view's name."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Passes that cut the graph into sub-topologies.
+"""Compiler passes that cut an app's graph of steps into sub-topologies.
 
 What stays connected without a repartition topic is a sub-topology:
- it reads all its topics together, partition by partition.
+it reads all its topics together, partition by partition.
 """
 
 from __future__ import annotations

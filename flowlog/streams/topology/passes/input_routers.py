@@ -1,4 +1,6 @@
-"""Makes a compiled app independent of how its inputs are partitioned.
+"""Reroutes a compiled app's inputs, so that its state can have another partition count than they do.
+
+An app needs this after `flowlog app repartition`.
 
 A *router* is a task that copies one partition of an input to a *routed topic*, by key. The steps read that
 topic instead of the input. It is a repartition topic whose records are described in `routed_input`.

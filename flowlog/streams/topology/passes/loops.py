@@ -1,6 +1,7 @@
 """Compiler passes for tasks that read their own results back through repartition topics.
 
-`analysis/loops.py` has the rules.
+They refuse loops that would deadlock or break a needed order, and keep earlier table rows for
+the joins downstream of a loop. `analysis/loops.py` has the rules.
 """
 
 from __future__ import annotations

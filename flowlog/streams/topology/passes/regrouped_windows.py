@@ -1,4 +1,6 @@
-"""Finds the tables that group hopping windows by the same hopping windows.
+"""The compiler pass that prevents double counting when hopping windows are aggregated again.
+
+It finds the tables that group such results by a new key and the same hopping windows.
 
 A window's result has the time of its last record, which lies in several windows. So `by` gives such a
 record its window's start as its time, and the table folds it only into the window that starts there.

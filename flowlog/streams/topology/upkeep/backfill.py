@@ -1,7 +1,7 @@
-"""`backfill=True`: finds and compiles the way of a topic's earlier records to new tables and sinks.
+"""Generates the code for `backfill=True`, which fills new tables and sinks from earlier records.
 
-A *target* is where that way ends in one task: the table, the repartition topic before it, or the
-sink's topic. It goes by its name.
+A *target* is where their path ends in one task: the table, the repartition topic before it, or the
+sink's topic. It is identified by its name.
 
 A *segment* is a run of consecutive steps that is compiled into one generated function.
 """

@@ -26,7 +26,7 @@ ERROR_LENGTH_MAX: Final = 300
 
 
 class TableIndexer:
-    """The `RowIndexer` of a declared index."""
+    """Computes one secondary index's sortable values for the state store; see `RowIndexer`."""
 
     def __init__(self, node: StoreNode, index: TableIndex) -> None:
         self._node, self._index = node, index

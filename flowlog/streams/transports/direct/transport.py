@@ -1,4 +1,7 @@
-"""Opens a worker's consumers and producers on flowlog's own (direct) client, which uses whole batches."""
+"""A worker's factory for consumers, producers and admin clients on flowlog's own Kafka client.
+
+That *direct* client replaces librdkafka, and reads and writes whole record batches.
+"""
 
 from __future__ import annotations
 

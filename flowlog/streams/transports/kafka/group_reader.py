@@ -1,4 +1,4 @@
-"""A worker's consumer: delivers batches by partition and handles rebalances.
+"""A worker's consumer on librdkafka: delivers batches by partition and handles rebalances.
 
 With either protocol of groups partition p of every topic of a sub-topology goes to the same member,
 so that a task gets all of its inputs. Offsets and metadata are committed by the worker.

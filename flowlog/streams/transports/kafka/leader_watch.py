@@ -1,4 +1,6 @@
-"""Finds the partitions that a worker's consumer is cut off from.
+"""Tells idle partitions from those whose leader a worker's librdkafka consumer cannot reach.
+
+A task must wait for the latter, or it would advance event time past records that it has not seen.
 
 A quiet partition and one whose leader is silent look the same: the client delivers nothing, and keeps
 the end offset of its last fetch. It may take ten seconds to notice, while producers already write to

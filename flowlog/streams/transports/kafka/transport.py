@@ -40,7 +40,7 @@ class KafkaTransport(ClusterTransport):
 
 
 class ConnectorReader(GroupReader):
-    """A connector's member, which is often closed while it joins."""
+    """The consumer of a source or sink connector. It is safe to close while it joins its group."""
 
     def close(self) -> None:
         """Leave the group, and only then close the consumer.

@@ -1,4 +1,4 @@
-"""A consumer group in memory, with the broker's assignors and either of Kafka's protocols.
+"""A consumer group of the in-memory test cluster, with the broker's assignors and both protocols.
 
 With the consumer protocol a partition moves once its owner has given it up. With the classic one all
 members give up everything, and get their new partitions when the last has done so.

@@ -64,7 +64,7 @@ class Machine:
 
 
 class SteppedWork:
-    """A `Background` without a thread."""
+    """Background work that the simulation advances step by step, in place of a thread."""
 
     def __init__(self, work: Work, machine: Machine) -> None:
         self.due_s = -inf

@@ -1,4 +1,4 @@
-"""Consumers of a cluster in memory. They behave as librdkafka's do, but never wait for records."""
+"""Consumers of the in-memory test cluster. They behave as librdkafka's do, but never block."""
 
 from __future__ import annotations
 

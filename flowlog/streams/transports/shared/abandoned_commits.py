@@ -1,4 +1,4 @@
-"""Ends the transactions that hold an app's offsets, although no commit names their producer.
+"""Aborts a dead worker's transaction that blocks an app's offsets, when no commit names its id.
 
 A worker's first commit for a task tells the next owner whose transaction to end. If the worker dies
 within that commit, nobody can read the task's offsets until the transaction times out.

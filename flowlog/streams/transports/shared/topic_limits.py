@@ -1,4 +1,7 @@
-"""Which rows a topic would reject. The broker rejects a whole batch, and does not say for which row."""
+"""Checks a worker's output records (rows) against a topic's limits on size, timestamp and key.
+
+The broker rejects a whole batch, and does not say for which record. This finds it on the retry.
+"""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ _UNRANKED: Final = (
 
 @dataclass(eq=False, kw_only=True)
 class AsOfJoinNode(StreamJoinNode):
-    """A join with `history=`.
+    """A temporal stream-table join, which keeps the table's earlier rows for `history=`.
 
     Its parents after the first are the `base_tables` of its table, without a `JoinInputNode`.
 

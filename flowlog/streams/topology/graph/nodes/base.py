@@ -460,7 +460,7 @@ class Node:
 
 @dataclass(eq=False, kw_only=True)
 class FunctionNode(Node):
-    """Emits what a function of the app returns."""
+    """A step that calls a user function and emits its results."""
 
     function: Function
     emits_results = True
@@ -831,7 +831,7 @@ class UserStateNode(StoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class SideStoreNode(StoreNode):
-    """One more store of another step; it is no part of the graph.
+    """An auxiliary state store of another step, as for its timers. It is no part of the graph.
 
     step: that step. The compiler sets it.
     """

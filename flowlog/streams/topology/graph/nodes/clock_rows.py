@@ -23,7 +23,7 @@ from .step_context import StepContext
 
 @dataclass(eq=False, kw_only=True)
 class ClockRowsNode(PrivateRowsNode):
-    """Filters and maps rows by the time of day. It stores what it emits, so it repeats no call."""
+    """Filters and maps rows by the wall clock. It stores what it emits, so it repeats no call."""
 
     rules: ClockRules
 

@@ -28,7 +28,7 @@ _ROW: Final = re.compile(rb'\{"version":(\d+),"state":(.*)\}', re.DOTALL)
 
 @dataclass(eq=False, kw_only=True)
 class CommandIdsNode(SideStoreNode):
-    """Keeps the outcomes of the commands that had an id."""
+    """The store that deduplicates commands: it keeps the outcome of each that had an id."""
 
     def declare_rows(self) -> StoreLayout:
         """An old outcome goes only with its key's next command."""

@@ -1,4 +1,4 @@
-"""Recognizes the row that a view's total has before its first input, and what steps make of it.
+"""Keeps an app running when a step fails on the row that an SQL total has before its first input.
 
 A *total* is an aggregate without GROUP BY.
 

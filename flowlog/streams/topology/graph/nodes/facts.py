@@ -140,7 +140,7 @@ class RowFacts(NamedTuple):
 
 
 class EventFacts(NamedTuple):
-    """The facts of an aggregate, which emits its earlier events again when it starts without state.
+    """The facts of an event-sourced aggregate, which replays its events if it starts without state.
 
     Its results move stream time, and its topics do not. So a replay sees the same times.
     """

@@ -1,4 +1,7 @@
-"""The steps of joins. A lookup in a table is a `MapNode`, and `as_of` has the join with `history=`."""
+"""The graph nodes of stream-stream, table-table and foreign-key joins.
+
+A stream-table lookup is a `MapNode`, and `as_of` has the join with `history=`.
+"""
 
 from __future__ import annotations
 
@@ -232,7 +235,7 @@ class TableJoinNode(StoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class SubscribeNode(Node):
-    """Sends the rows of a table to the partition of another table's row that they refer to."""
+    """Begins a foreign-key join: sends each row to the partition of the row that it refers to."""
 
     key_of: Callable[[Any], Any]
     foreign_key: Callable[[Any], bytes | None]
@@ -250,7 +253,10 @@ class SubscribeNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class SubscriptionsNode(StoreNode):
-    """Keeps which rows refer to which row of `table`, and answers each when either changes."""
+    """The middle of a foreign-key join: stores which rows refer to each row of `table`.
+
+    It sends back an *answer*, the joined row, when either of the two changes.
+    """
 
     function: Callable[[Any, Any], Any]
     row_serde: Serde[Any]
@@ -311,7 +317,7 @@ class SubscriptionsNode(StoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class ForeignKeyJoinNode(StoreNode):
-    """The joined table: the newest answer for each row."""
+    """The result table of a foreign-key join: the newest answer for each row."""
 
     kind = "join"
     follows_tables = starts_from_rows = True
@@ -329,7 +335,7 @@ class ForeignKeyJoinNode(StoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class HistoryNode(StoreNode):
-    """Keeps the earlier rows of a table; see `loops`."""
+    """Keeps a table's earlier rows, for joins whose records a repartition loop delays; see `loops`."""
 
     table: StoreNode
 

@@ -81,7 +81,7 @@ class SorterNode(StoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class SequenceNode(StatefulNode):
-    """A step with state whose function is one of `sequences`. Its input is sorted.
+    """A built-in stateful step over sorted records, such as `lag`; see `aggregates/sequences.py`.
 
     own_wiring: what its stored state depends on.
     given: the fields and functions that the user has chosen.
@@ -127,7 +127,7 @@ class SequenceNode(StatefulNode):
 
 @dataclass(eq=False, kw_only=True)
 class DeletesNode(SideStoreNode):
-    """Keeps when each key that its table lacks was deleted."""
+    """Stores when a `LatestNode`'s keys were deleted, so that no older record brings one back."""
 
     def declare_rows(self) -> StoreLayout:
         return row_per_key(Expiry.NEVER)

@@ -83,7 +83,10 @@ def _repeated_up_to(store: RowStoreNode) -> list[Callable[..., Any]]:
 
 @dataclass(eq=False, kw_only=True)
 class SortedRowsNode(SideStoreNode):
-    """The sorted lists of another step. `expires_with`: each entry's name ends with such a window's start."""
+    """An auxiliary store in which another step keeps a sorted list for each key.
+
+    expires_with: each entry's name ends with the start of such a window.
+    """
 
     expires_with: WindowKind | None = None
 
@@ -142,7 +145,10 @@ def _sweep(node: Node, window: WindowKind | None, context: StepContext) -> Any:
 
 @dataclass(eq=False, kw_only=True)
 class PrivateRowsNode(ChangesNode, RowStoreNode):
-    """Keeps rows, and emits the changes of other rows under the same keys."""
+    """The base of the steps that store rows only to compute changes, and cannot be queried.
+
+    The changes have the same keys as the input.
+    """
 
     state_serde: Serde[Any] = BYTES
 
@@ -164,7 +170,7 @@ class PrivateRowsNode(ChangesNode, RowStoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class TopRowsNode(PrivateRowsNode):
-    """The first rows of each key.
+    """A top-N step: emits the first rows of each key in a sort order.
 
     order_of: a row's sort values, as bytes of `index_values`; None leaves the row out.
     order_functions: the user's functions that it calls, if its code does not show them.
@@ -229,7 +235,10 @@ class TopRowsNode(PrivateRowsNode):
 
 @dataclass(eq=False, kw_only=True)
 class OverRowsNode(PrivateRowsNode):
-    """Each row with values that depend on its place. No wiring has its rules: a view's plan says them."""
+    """Computes SQL window functions (`OVER`) over changing rows.
+
+    Its rules are not among its `wiring_facts`, because the view's plan has them.
+    """
 
     rules: OverRules
 

@@ -1,4 +1,4 @@
-"""The steps that read a topic."""
+"""The graph nodes that read a topic: as a stream, a table or a global table."""
 
 from __future__ import annotations
 
