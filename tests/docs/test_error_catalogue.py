@@ -17,7 +17,7 @@ PASSED_ON = {
     "finding.code",
     "code_of(error)",
     "error.name.upper()",
-    "found.get('code')",
+    "fields.get('code')",
     "code",
 }
 """Expressions whose code was made elsewhere: by another error, or by Kafka."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from flowlog.streams.on_error import STOP
 from flowlog.streams.operators.blocks import Block
@@ -78,8 +78,10 @@ class OperatorStages:
         """The stage of a step, or of one of its side stores."""
         if node not in self._built:
             make: Callable[..., OperatorStage] = partial(OperatorStage, node)
-            if isinstance(node, StatefulNode) and node.uses_pool and node not in self._off:
-                make = partial(StateCallStage, node, self._pipeline.call_tools(node))
+            if node.concurrency and node not in self._off:
+                make = partial(
+                    StateCallStage, cast(StatefulNode, node), self._pipeline.call_tools(node)
+                )
             self._built[node] = make(
                 self.context_of(node),
                 partial(self._follow, node),
