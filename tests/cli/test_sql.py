@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pyarrow.parquet
 import pytest
@@ -134,6 +135,9 @@ def test_the_shell_goes_on_after_an_error_and_keeps_its_history(
 ):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True, raising=False)
+    # All keys are there at once. With a high descriptor, the real `select` would fail without end.
+    always_ready = SimpleNamespace(select=lambda readers, *_: (readers, [], []))
+    monkeypatch.setattr("prompt_toolkit.input.posix_utils.select", always_ready)
     with create_pipe_input() as keys, create_app_session(keys, DummyOutput()):
         keys.send_text("from nots;\r.output csv\rselect min(n) m\rfrom notes;\r.quit\r")
         assert main(["sql", "-b", flowlog_broker.bootstrap]) == 0

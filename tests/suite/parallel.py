@@ -46,10 +46,14 @@ def is_coordinator(config):
     return option.processes > 0 and not is_one_file
 
 
+SPARE_DESCRIPTORS = 200
+
+
 class Runner:
     """The plugin of a process that runs tests."""
 
     def __init__(self, config, pipe, claims):
+        self.descriptors_max = SPARE_DESCRIPTORS
         self.config, self.pipe, self.claims = config, pipe, claims
         self.modules = {}
         self.is_listing = True
@@ -87,7 +91,15 @@ class Runner:
         for item, successor in zip(items, [*items[1:], session], strict=False):
             self.pipe.send(("started", item.nodeid))
             hook.pytest_runtest_protocol(item=item, nextitem=successor)
+            self.close_forgotten_sockets()
         self.pipe.send(("file ended", None))
+
+    def close_forgotten_sockets(self):
+        """A command that runs in this process may freeze garbage, and `select` fails from descriptor 1,024 on."""
+        if len(os.listdir("/dev/fd")) > self.descriptors_max:
+            gc.unfreeze()
+            gc.collect()
+            self.descriptors_max = len(os.listdir("/dev/fd")) + SPARE_DESCRIPTORS
 
     def pytest_runtest_logreport(self, report):
         fields = self.config.hook.pytest_report_to_serializable(config=self.config, report=report)
