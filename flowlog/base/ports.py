@@ -29,8 +29,17 @@ def free_range(count: int) -> int:
     """Reserve `count` consecutive ports; return the first."""
     while True:
         first = free_port()
-        if all(free_port(port) == port for port in range(first + 1, first + count)):
+        others = range(first + 1, first + count)
+        if all(_is_unreserved(port) and free_port(port) == port for port in others):
             return first
+
+
+def _is_unreserved(port: int) -> bool:
+    """Unlike a server, a socket without SO_REUSEADDR cannot take a port that another process has reserved."""
+    with suppress(OSError, OverflowError), socket.socket() as probe:
+        probe.bind((LOOPBACK, port))
+        return True
+    return False
 
 
 def _reserve(port: int) -> int:
