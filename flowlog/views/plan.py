@@ -433,7 +433,7 @@ class Union(Plan):
 
 @dataclass(frozen=True, eq=False)
 class Top(Unary):
-    """The first rows of each partition, and perhaps their number from 1 on.
+    """The first rows of each `PARTITION BY` group, as for `LIMIT`, perhaps with a column that numbers them.
 
     size: None until a filter on the `rank` has given it one. Without any, it becomes a `TableOver`.
     """

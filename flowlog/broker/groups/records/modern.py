@@ -79,7 +79,7 @@ class TargetEpochRecord(NamedTuple):
 
 
 class MemberRecord(NamedTuple, Generic[M]):
-    """The metadata that a member reported."""
+    """The record of a member's metadata, whose type `M` depends on the kind of group."""
 
     kind: GroupKind
     group_id: str
@@ -97,7 +97,7 @@ class TargetRecord(NamedTuple):
 
 
 class AssignmentRecord(NamedTuple, Generic[A]):
-    """A member's current assignment and epoch."""
+    """The record of a member's current assignment, whose type `A` depends on the kind of group."""
 
     kind: GroupKind
     group_id: str

@@ -91,7 +91,7 @@ class Pace:
 
 
 class OneByOne(Pace):
-    """A `Pace` whose batches have one message each.
+    """The pace of `app.test()`: a batch usually has one message.
 
     An error then loses no other, and tasks alternate in a fixed order.
     """

@@ -86,7 +86,7 @@ class _ConnectorMember(ClassicMember):
 
 
 class DirectInput(ClusterInput):
-    """A `GroupInput` that fetches whole batches."""
+    """A worker's consumer: it joins the group, applies rebalances and fetches whole batches, without librdkafka."""
 
     def __init__(
         self, cluster: Cluster, protocol: GroupProtocol, terms: GroupTerms, stop: threading.Event
