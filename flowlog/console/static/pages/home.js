@@ -61,7 +61,7 @@ function Overview({ home }) {
   const last = (name) => ({ rate: home.history[name].at(-1), is_rate_bound: home.history[`${name}_is_bound`].at(-1) });
   const unknown = (title) => html`<${Empty} icon="triangle-alert" title=${title} />`;
   const noApps = home.group_count == null ? unknown("The apps are not known") : html`<${NoApps} />`;
-  const allRead = home.apps.some((app) => app.waiting)
+  const allRead = home.apps.some((app) => app?.waiting)
     ? html`<${Empty} icon="workflow" title="All records are read, but some wait for calls" />`
     : html`<${Empty} icon="circle-check" title="No group is behind" />`;
   const noLags = home.knows_lags ? allRead : unknown("The lag of some groups is not known");
