@@ -1,6 +1,6 @@
 """A worker's main loop: polls records, lets the tasks process them, and commits.
 
-In between it runs timers and long jobs, such as backfills. It starts no threads.
+In between it runs timers and the long jobs of `runtime.jobs`. It starts no threads.
 """
 
 from __future__ import annotations
