@@ -35,9 +35,8 @@ class ReplyService(ThreadingHTTPServer):
 
 
 class Handler(BaseHTTPRequestHandler):
-    server: ReplyService
-
     def do_POST(self) -> None:
+        assert isinstance(self.server, ReplyService)
         turns = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         texts = [turn["content"] for turn in turns if turn["role"] == "user"]
         if not self.server.admit():
