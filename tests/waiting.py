@@ -22,6 +22,21 @@ def stretched(seconds: float) -> float:
     return seconds * PATIENCE
 
 
+class Deadline:
+    """The time limit of a wait. A loop that does work of its own checks it in each pass."""
+
+    def __init__(self, seconds: float = DEADLINE_S) -> None:
+        self.seconds = stretched(seconds)
+        self._end_s = time.monotonic() + self.seconds
+
+    def has_passed(self) -> bool:
+        return time.monotonic() > self._end_s
+
+    def check(self, problem: object = "the wait has not ended") -> None:
+        if self.has_passed():
+            raise TimeoutError(f"after {self.seconds} s: {problem}")
+
+
 def wait_until(
     reached: Callable[[], T],
     what: str = "reached",
@@ -34,10 +49,10 @@ def wait_until(
 
     `step` runs between two tries, and may poll a client. `explain` adds to the error.
     """
-    end_s = time.monotonic() + stretched(deadline_s)
+    deadline = Deadline(deadline_s)
     while not (result := reached()):
-        if time.monotonic() > end_s:
-            raise TimeoutError(f"not {what} within {stretched(deadline_s)} s\n{explain()}".strip())
+        if deadline.has_passed():
+            raise TimeoutError(f"not {what} within {deadline.seconds} s\n{explain()}".strip())
         step()
     return result
 

@@ -17,7 +17,7 @@ import pytest
 
 from flowlog.base.ports import free_range
 from tests.process import Process
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 pytestmark = [
     pytest.mark.e2e,
@@ -86,12 +86,12 @@ def worker(flowlog_broker: Broker, app: Path) -> Iterator[Callable[..., Process]
 
 def wait_count(run: Run, http: str, word: str, count: int) -> None:
     """Until the app says that it counted the word so often."""
-    deadline = time.monotonic() + stretched(WAIT_S)
+    deadline = Deadline(WAIT_S)
     while True:
         code, out, err = run("state", "get", "counts", word, "--http", http)
         if code == 0 and json.loads(out)["value"] == count:
             return
-        assert time.monotonic() < deadline, f"still: {out}{err}"
+        deadline.check(f"still: {out}{err}")
         time.sleep(0.1)
 
 

@@ -12,7 +12,7 @@ from uuid import UUID, uuid4
 from flowlog.wire import messages
 from tests.conformance.answers import Answer, flatten
 from tests.conformance.connection import API_VERSIONS, ClosedError, RawConnection
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 LIST_OFFSETS: Final = 2
 METADATA: Final = 3
@@ -110,10 +110,10 @@ class Probe:
 
     def ask_until(self, request: Any, done: Callable[[Any], bool], **how: int) -> Any:
         """As `ask`, again until `done` or for some seconds; only the last answer is kept."""
-        deadline = time.monotonic() + stretched(SETTLE_S)
+        deadline = Deadline(SETTLE_S)
         while True:
             answer = self.ask(request, **how)
-            if answer is None or done(answer) or time.monotonic() > deadline:
+            if answer is None or done(answer) or deadline.has_passed():
                 return answer
             self.answers.pop()
             time.sleep(0.05)
@@ -130,9 +130,9 @@ class Probe:
         self, api_key: int, version: int, request: Any, done: Callable[[Any], bool]
     ) -> Any:
         """As `call`, again until `done` or for some seconds; the last answer."""
-        deadline = time.monotonic() + stretched(SETTLE_S)
+        deadline = Deadline(SETTLE_S)
         while not done(answer := self.call(api_key, version, request)):
-            if time.monotonic() > deadline:
+            if deadline.has_passed():
                 break
             time.sleep(0.05)
         return answer
@@ -180,11 +180,11 @@ class Probe:
         )
         wanted = m.ListOffsetsTopic(name=name, partitions=rows)
         request = m.ListOffsetsRequest(replica_id=-1, topics=(wanted,))
-        deadline = time.monotonic() + stretched(SETTLE_S)
+        deadline = Deadline(SETTLE_S)
         while any(
             row.error_code for row in self.call(LIST_OFFSETS, 1, request).topics[0].partitions
         ):
-            assert time.monotonic() < deadline, f"{name} is not led"
+            deadline.check(f"{name} is not led")
             time.sleep(0.02)
 
     def topic_id(self, name: str) -> UUID:
@@ -193,14 +193,14 @@ class Probe:
         request = m.MetadataRequest(
             topics=(m.MetadataRequestTopic(name=name),), allow_auto_topic_creation=False
         )
-        deadline = time.monotonic() + stretched(SETTLE_S)
+        deadline = Deadline(SETTLE_S)
         while True:
             (row,) = self.call(METADATA, 12, request).topics
             if row.partitions and all(p.leader_id >= 0 for p in row.partitions):
                 found: UUID = row.topic_id
                 self._words[str(found)] = f"<id of {self._words.get(name, name)}>"
                 return found
-            assert time.monotonic() < deadline, f"{name} has no leaders: {row}"
+            deadline.check(f"{name} has no leaders: {row}")
             time.sleep(0.05)
 
 

@@ -3,7 +3,7 @@
 import json
 import time
 
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 DEADLINE_S = 90
 
@@ -26,12 +26,12 @@ class Api:
 
     def get_when(self, is_wanted, path, **query):
         """The first answer that is wanted: what the sampler knows comes a little later."""
-        deadline_s = time.monotonic() + stretched(DEADLINE_S)
+        deadline = Deadline(DEADLINE_S)
         while True:
             response = self.http.get(f"/api/v1/{path}", params=query)
             if response.status_code == 200 and is_wanted(response.json()):
                 return response.json()
-            assert time.monotonic() < deadline_s, response.text
+            deadline.check(response.text)
             time.sleep(0.05)
 
 

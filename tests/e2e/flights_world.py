@@ -27,7 +27,7 @@ from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from tests.e2e.worker_process import WorkerProcess
 from tests.examples.flights_batch import Row, Totals, WindowTotals
-from tests.waiting import stretched, wait_until
+from tests.waiting import Deadline, stretched, wait_until
 
 APP = "flowlog.demo.flights:app"
 GROUP = "flights"
@@ -214,9 +214,9 @@ def _read_to_end(
     consumer: Consumer, parts: Sequence[tuple[str, int]]
 ) -> Iterator[tuple[bytes, Any]]:
     left = set(parts)
-    deadline = time.monotonic() + stretched(DEADLINE_S)
+    deadline = Deadline(DEADLINE_S)
     while left:
-        assert time.monotonic() < deadline, f"not read: {left}"
+        deadline.check(f"not read: {left}")
         for message in consumer.consume(1000, 0.2):
             error = message.error()
             if error is None:

@@ -18,7 +18,7 @@ from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.brokers import KillableCluster
 from tests.e2e.kill.load import client_settings
 from tests.e2e.kill.rounds import kill_again_and_again
-from tests.waiting import stretched
+from tests.waiting import Deadline, stretched
 
 pytestmark = pytest.mark.e2e
 ROUNDS = int(os.environ.get("FLOWLOG_KILL_ROUNDS", "1"))
@@ -90,10 +90,10 @@ def _note(errors: list[ck.KafkaError], error: ck.KafkaError | None) -> None:
 
 
 def _wait_in_sync(admin: AdminClient, *, copies: int) -> None:
-    deadline = time.monotonic() + stretched(60)
-    while time.monotonic() < deadline:
+    deadline = Deadline(60)
+    while True:
+        deadline.check("a copy does not catch up")
         topic = admin.list_topics("t", timeout=stretched(10)).topics["t"]
         if all(len(partition.isrs) == copies for partition in topic.partitions.values()):
             return
         time.sleep(0.1)
-    raise AssertionError("a copy does not catch up")

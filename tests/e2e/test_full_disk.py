@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +16,7 @@ from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartit
 
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.clients.cache import skip_unless_ci
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 TOPIC = "filling"
 VALUE_BYTES = 100_000
@@ -77,9 +76,9 @@ def read(bootstrap: str, count: int, *, commits: bool = False) -> dict[int, byte
     found: dict[int, bytes] = {}
     try:
         consumer.assign([TopicPartition(TOPIC, 0, 0)])
-        until = time.monotonic() + stretched(30)
+        deadline = Deadline(30)
         while len(found) < count:
-            assert time.monotonic() < until, f"{len(found)} of {count} records"
+            deadline.check(f"{len(found)} of {count} records")
             for message in consumer.consume(count - len(found), timeout=1.0):
                 assert message.error() is None, message.error()
                 found[message.offset()] = message.value()
@@ -114,9 +113,9 @@ def test_a_full_disk_refuses_records_serves_readers_and_heals(
         assert free.f_bavail * free.f_frsize > 0, "the floor was kept"
 
         filler.unlink()
-        until = time.monotonic() + stretched(HEALING_SECONDS)
+        deadline = Deadline(HEALING_SECONDS)
         while writer.write() is not None:
-            assert time.monotonic() < until, "it does not heal"
+            deadline.check("it does not heal")
         for _ in range(10):
             assert writer.write() is None
         assert read(broker.bootstrap, len(writer.acknowledged)) == writer.acknowledged
@@ -140,7 +139,7 @@ def test_a_disk_that_others_fill_to_the_last_byte_heals_too(small_disk: Path) ->
         assert error.code() == KafkaError.KAFKA_STORAGE_ERROR
         assert read(broker.bootstrap, 1) == writer.acknowledged
         filler.unlink()
-        until = time.monotonic() + stretched(HEALING_SECONDS)
+        deadline = Deadline(HEALING_SECONDS)
         while writer.write() is not None:
-            assert time.monotonic() < until, "it does not heal"
+            deadline.check("it does not heal")
         assert read(broker.bootstrap, len(writer.acknowledged)) == writer.acknowledged

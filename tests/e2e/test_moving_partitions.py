@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import threading
-import time
 from contextlib import closing
 
 import confluent_kafka as ck
@@ -16,7 +15,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.waiting import DEADLINE_S
-from tests.waiting import stretched, wait_until
+from tests.waiting import Deadline, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -52,8 +51,9 @@ def read(bootstrap: str, count: int) -> list[list[int]]:
     consumer = ck.Consumer({"bootstrap.servers": bootstrap, "group.id": "reader"})
     consumer.assign([ck.TopicPartition("t", index, 0) for index in range(PARTITIONS)])
     found: list[list[int]] = [[] for _ in range(PARTITIONS)]
-    deadline = time.monotonic() + stretched(DEADLINE_S)
-    while any(len(one) < count for one in found) and time.monotonic() < deadline:
+    deadline = Deadline(DEADLINE_S)
+    while any(len(one) < count for one in found):
+        deadline.check("records are missing")
         for message in consumer.consume(1000, 0.5):
             assert message.error() is None, message.error()
             found[message.partition()].append(int(message.value()))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,7 +13,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from flowlog.broker.config.broker_keys import RACK_AWARE
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.load import client_settings
-from tests.waiting import stretched, wait_until
+from tests.waiting import Deadline, wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -68,15 +67,16 @@ def test_a_consumer_reads_from_its_own_rack(cluster: ClusterProcess, isolation: 
     consumer.assign([ck.TopicPartition(topic, 0, 0)])
     values: list[bytes] = []
     sent = 0
-    deadline = time.monotonic() + stretched(60)
+    deadline = Deadline(60)
     while follower not in sources or len(values) < sent or sent < 300:
-        assert time.monotonic() < deadline, (sources, leader, follower, len(values), sent)
+        deadline.check((sources, leader, follower, len(values), sent))
         producer.begin_transaction()
         for _ in range(10):
             producer.produce(topic, b"%d" % sent, partition=0)
             sent += 1
         producer.commit_transaction(30)
-        while len(values) < sent and time.monotonic() < deadline:
+        while len(values) < sent:
+            deadline.check("records are missing")
             message = consumer.poll(1)
             if message is not None:
                 assert message.error() is None, message.error()

@@ -17,6 +17,7 @@ from flowlog.streams.losses import noted_losses
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.testing import Numbered
 from tests.servers.mosquitto import Mosquitto
+from tests.waiting import Deadline
 
 
 @pytest.fixture
@@ -38,9 +39,10 @@ def reading(source, **positions):
 
 
 def take(chunks, count, *, commits=True):
-    found, end_s = [], time.monotonic() + 60
+    found = []
+    deadline = Deadline(60)
     while len(found) < count:
-        assert time.monotonic() < end_s, found
+        deadline.check(found)
         chunk = next(chunks)
         found += [(one.key, one.value) for one in chunk.records]
         found += [(bad.place, bad.raw) for bad in chunk.bad_rows]

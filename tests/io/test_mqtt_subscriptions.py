@@ -15,6 +15,7 @@ import flowlog as fl
 from flowlog.io.mqtt_source.filters import CopyCounter, FilterSet, covering_filters
 from flowlog.io.mqtt_source.link import MqttLink
 from tests.servers.mosquitto import Mosquitto
+from tests.waiting import Deadline
 
 servers = pytest.mark.servers
 versions = pytest.mark.parametrize("version", ["5", "3.1.1"])
@@ -61,22 +62,24 @@ class Plant:
 
     def take(self):
         """The topics of all messages that were published until now."""
-        end, end_s = f"s/end{time.monotonic_ns()}/heat", time.monotonic() + 60
+        end = f"s/end{time.monotonic_ns()}/heat"
+        deadline = Deadline(60)
         self.publish(end)
         while end not in self.topics:
-            assert time.monotonic() < end_s, self.topics
+            deadline.check(self.topics)
             self.step()
         taken, self.topics = self.topics, []
         return [one for one in taken if "/end" not in one]
 
     def queued(self, *topics):
         """What the server sends to the session for these messages, before the source filters it."""
-        found, end_s = [], time.monotonic() + 60
+        found = []
+        deadline = Deadline(60)
         with closing(MqttLink(self.source, SESSION)) as link:
             link.connect()
             self.publish(*topics, "s/last/heat", payload="queued")
             while "s/last/heat" not in found:
-                assert time.monotonic() < end_s, found
+                deadline.check(found)
                 found += [one.topic for one in link.receive() if one.payload == b"queued"]
         return [one for one in found if one in topics]
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections import defaultdict
 from contextlib import closing
 from uuid import uuid4
@@ -19,7 +18,7 @@ from flowlog.records.native import codec
 from tests.client.direct.scripted import DEADLINE_S
 from tests.client.direct.test_fetcher import Reading, record_of
 from tests.own_broker import flowlog_broker as flowlog_broker
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 pytestmark = [pytest.mark.e2e, pytest.mark.skipif(codec is None, reason="needs the native codec")]
 
@@ -86,14 +85,14 @@ def read_directly(bootstrap, parts, size_bytes):
 
 def compare_readers(bootstrap, parts):
     """Return the records of the first partition. A late marker or the cleaner may change the log."""
-    deadline_s = time.monotonic() + stretched(DEADLINE_S)
+    deadline = Deadline(DEADLINE_S)
     while True:
         expected = read_with_librdkafka(bootstrap, parts)
         found = [read_directly(bootstrap, parts, size_bytes) for size_bytes in (1, 2000, 2**20)]
         if read_with_librdkafka(bootstrap, parts) == expected:
             assert found == [expected] * 3
             return expected[0][parts[0]]
-        assert time.monotonic() < deadline_s
+        deadline.check()
 
 
 @pytest.mark.thorough
@@ -109,10 +108,10 @@ def test_it_also_does_after_compaction(flowlog_broker, flowlog_topic):
     config = {"cleanup.policy": "compact", "segment.ms": "50", "min.cleanable.dirty.ratio": "0"}
     bootstrap, topic = flowlog_broker.bootstrap, flowlog_topic(**config)
     write_transactions(bootstrap, topic, random.Random(1))
-    deadline_s = time.monotonic() + stretched(2 * DEADLINE_S)
+    deadline = Deadline(2 * DEADLINE_S)
     producer = Producer({"bootstrap.servers": bootstrap})
     while len(records := compare_readers(bootstrap, [(topic, 0)])) > 250:  # of 200 keys
-        assert time.monotonic() < deadline_s
+        deadline.check()
         producer.produce(
             topic, b"v", b"0"
         )  # The last segment is compacted only once it has rolled.
@@ -159,10 +158,8 @@ def test_every_record_arrives_once_while_leaders_are_killed(flowlog_cluster):
 
 
 def _wait_in_sync(bootstrap, topic):
-    client, deadline_s = (
-        Producer({"bootstrap.servers": bootstrap}),
-        time.monotonic() + stretched(DEADLINE_S),
-    )
+    client = Producer({"bootstrap.servers": bootstrap})
+    deadline = Deadline(DEADLINE_S)
     while len(client.list_topics(topic, DEADLINE_S).topics[topic].partitions[0].isrs) < 3:
-        assert time.monotonic() < deadline_s
+        deadline.check()
         client.poll(0.1)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import ExitStack, closing
 
 import pytest
@@ -13,7 +12,7 @@ from flowlog.client.errors import ClientError, is_transient
 from flowlog.records.native import codec
 from tests.client.direct.scripted import DEADLINE_S, ScriptedBroker
 from tests.client.direct.scripted_log import ScriptedTopic
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 pytestmark = pytest.mark.skipif(codec is None, reason="needs the native codec")
 
@@ -34,9 +33,9 @@ class Site:
         reader.assign(offsets)
 
     def poll_until(self, reached):
-        deadline_s = time.monotonic() + stretched(DEADLINE_S)
+        deadline = Deadline(DEADLINE_S)
         while not reached():
-            assert time.monotonic() < deadline_s
+            deadline.check()
             for batch in self.reader.poll(0.02, limit=100).batches.values():
                 self.values += [message.value() for message in batch]
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, ClassVar
@@ -27,7 +26,7 @@ from tests.e2e.clients.model import (
     Sent,
 )
 from tests.e2e.clients.transactional import AioTransactional
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 _TIMEOUT_S = 20.0
 
@@ -275,12 +274,11 @@ class AioKafkaMember:
 
 async def _read(consumer: Any, count: int) -> list[Incoming]:
     found: list[Incoming] = []
-    deadline = time.monotonic() + stretched(_TIMEOUT_S)
-    while len(found) < count and time.monotonic() < deadline:
+    deadline = Deadline(_TIMEOUT_S)
+    while len(found) < count:
+        deadline.check(f"{len(found)} of {count} records arrived")
         batches = await consumer.getmany(timeout_ms=500, max_records=count - len(found))
         found.extend(_incoming(record) for batch in batches.values() for record in batch)
-    if len(found) < count:
-        raise TimeoutError(f"{len(found)} of {count} records arrived: {found[:3]}...")
     return found
 
 

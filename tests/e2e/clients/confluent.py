@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
@@ -27,7 +26,7 @@ from tests.e2e.clients.model import (
 )
 from tests.e2e.clients.transactional import ConfluentTransactional
 from tests.e2e.waiting import ask_committed
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 _TIMEOUT_S = 20.0
 
@@ -262,12 +261,11 @@ class ConfluentMember:
 
 def _read(consumer: Any, count: int) -> list[Incoming]:
     found: list[Incoming] = []
-    deadline = time.monotonic() + stretched(_TIMEOUT_S)
-    while len(found) < count and time.monotonic() < deadline:
+    deadline = Deadline(_TIMEOUT_S)
+    while len(found) < count:
+        deadline.check(f"{len(found)} of {count} records arrived")
         batch = consumer.consume(count - len(found), 0.5)
         found.extend(_incoming(message) for message in batch if _checked(message))
-    if len(found) < count:
-        raise TimeoutError(f"{len(found)} of {count} records arrived: {found[:3]}...")
     return found
 
 

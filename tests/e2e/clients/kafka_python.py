@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, ClassVar
@@ -23,7 +22,7 @@ from tests.e2e.clients.model import (
     Sent,
 )
 from tests.e2e.clients.transactional import KafkaPythonTransactional
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 _TIMEOUT_S = 20.0
 _JOIN_MS = 1_000
@@ -251,12 +250,11 @@ class KafkaPythonMember:
 
 def _read(consumer: Any, count: int) -> list[Incoming]:
     found: list[Incoming] = []
-    deadline = time.monotonic() + stretched(_TIMEOUT_S)
-    while len(found) < count and time.monotonic() < deadline:
+    deadline = Deadline(_TIMEOUT_S)
+    while len(found) < count:
+        deadline.check(f"{len(found)} of {count} records arrived")
         for batch in consumer.poll(timeout_ms=500, max_records=count - len(found)).values():
             found.extend(_incoming(record) for record in batch)
-    if len(found) < count:
-        raise TimeoutError(f"{len(found)} of {count} records arrived: {found[:3]}...")
     return found
 
 

@@ -32,7 +32,7 @@ from tests.e2e.exactly_once.rounds import PROPERTIES
 from tests.e2e.kill.load import client_settings
 from tests.e2e.waiting import ask_committed
 from tests.e2e.zombies.raw_producer import NOT_YET, RawProducer
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 R = TypeVar("R")
 
@@ -115,7 +115,7 @@ class Author:
 
     def _until(self, ask: Callable[[], R]) -> R:
         """The first answer that is one, over however many connections."""
-        deadline = time.monotonic() + stretched(DEADLINE_S)
+        deadline = Deadline(DEADLINE_S)
         while True:
             try:
                 answer = ask()
@@ -123,7 +123,7 @@ class Author:
                     return answer
             except (ClosedError, OSError):
                 pass  # It was killed; whether it heard us is what the next attempt shows.
-            assert time.monotonic() < deadline, "no answer"
+            deadline.check("no answer")
             time.sleep(0.02)
 
 
@@ -166,9 +166,9 @@ def write_under_kills(
 def _wait_for_more(authors: Sequence[Author]) -> None:
     """So that a kill always has something to interrupt, however slow the machine."""
     enough = sum(author.ended for author in authors) + TRANSACTIONS_BETWEEN_KILLS
-    deadline = time.monotonic() + stretched(DEADLINE_S)
+    deadline = Deadline(DEADLINE_S)
     while sum(author.ended for author in authors) < enough:
-        if time.monotonic() > deadline or any(author.complaint for author in authors):
+        if deadline.has_passed() or any(author.complaint for author in authors):
             return  # What is wrong is in the authors' complaints.
         time.sleep(0.01)
 

@@ -22,7 +22,7 @@ from tests.conformance.connection import ClosedError, RawConnection
 from tests.e2e.kill.load import PARTITION_COUNT
 from tests.e2e.kill.network import Network
 from tests.e2e.routing import Leader, Router
-from tests.waiting import stretched, wait_until
+from tests.waiting import Deadline, wait_until
 
 R = TypeVar("R")
 
@@ -60,13 +60,13 @@ class Scene:
 
     def admin(self, call: Callable[[ClusterAdmin], R]) -> R:
         """Retry an admin call until it succeeds."""
-        deadline = time.monotonic() + stretched(DEADLINE_S)
+        deadline = Deadline(DEADLINE_S)
         while True:
             with closing(ClusterAdmin(ClientSettings(bootstrap=self.cluster.bootstrap))) as admin:
                 try:
                     return call(admin)
                 except ClientError:
-                    if time.monotonic() > deadline:
+                    if deadline.has_passed():
                         raise
             time.sleep(0.1)
 
@@ -75,9 +75,9 @@ class Scene:
         return [p for p in self.admin(ClusterAdmin.describe).partitions if len(p.replicas) > 1]
 
     def wait_for_all(self, holds: Callable[[PartitionState], bool], what: str) -> None:
-        deadline = time.monotonic() + stretched(DEADLINE_S)
+        deadline = Deadline(DEADLINE_S)
         while others := [p for p in self.partitions() if not holds(p)]:
-            assert time.monotonic() < deadline, f"not {what} after {DEADLINE_S} s: {others[:3]}"
+            deadline.check(f"not {what}: {others[:3]}")
             time.sleep(0.2)
 
     def wait_for_brokers(self) -> None:
@@ -158,11 +158,11 @@ class Scene:
     def wait_for_writes(self, without: int | None = None) -> None:
         """Return once each partition has acknowledged a new record with acks=all."""
         alive = [one.bootstrap for node, one in self.cluster.brokers.items() if node != without]
-        deadline = time.monotonic() + stretched(DEADLINE_S)
+        deadline = Deadline(DEADLINE_S)
         with closing(Router(",".join(alive), PROBE_TIMEOUT_S)) as router:
             for partition in range(PARTITION_COUNT):
                 while not _leader_acknowledges(router, partition, alive):
-                    assert time.monotonic() < deadline, f"no write within {DEADLINE_S} s"
+                    deadline.check("no write")
                     router.refresh()
                     time.sleep(0.02)
 

@@ -24,7 +24,7 @@ from tests.e2e.kill.history import History
 from tests.e2e.kill.load import PARTITION_COUNT, client_settings, create_topic
 from tests.e2e.waiting import ask_committed
 from tests.e2e.zombies.raw_producer import NOT_YET, RawProducer
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 DEADLINE_S: Final = 90.0
 TIMEOUT_MS: Final = 300_000
@@ -42,7 +42,7 @@ RETRIABLE: Final = NOT_YET | {
 
 def final_answer(request: Callable[[], ErrorCode]) -> ErrorCode:
     """Retry a request as a client would."""
-    deadline = time.monotonic() + stretched(DEADLINE_S)
+    deadline = Deadline(DEADLINE_S)
     while True:
         try:
             error = request()
@@ -50,7 +50,7 @@ def final_answer(request: Callable[[], ErrorCode]) -> ErrorCode:
             error = ErrorCode.network_exception
         if error not in RETRIABLE:
             return error
-        assert time.monotonic() < deadline, f"{request}: still {error.name} after {DEADLINE_S} s"
+        deadline.check(f"{request}: still {error.name}")
         time.sleep(0.1)
 
 

@@ -22,7 +22,7 @@ from tests.e2e.streams_chaos.checker import differences
 from tests.e2e.streams_chaos.history import Count, Results, batch_answer
 from tests.e2e.streams_chaos.load import OrderLoad, region_of
 from tests.e2e.worker_process import WorkerProcess
-from tests.waiting import stretched, wait_until
+from tests.waiting import Deadline, stretched, wait_until
 
 APP = "tests.e2e.streams_chaos.app:app"
 BROKER = {
@@ -245,10 +245,10 @@ def _read(bootstrap: str, topic: str) -> Iterator[tuple[bytes, Any]]:
     consumer = Consumer({**_consumer(bootstrap), "enable.partition.eof": True})
     left = set(range(PARTITIONS))
     consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in left])
-    deadline = time.monotonic() + stretched(DEADLINE_S)
+    deadline = Deadline(DEADLINE_S)
     try:
         while left:
-            assert time.monotonic() < deadline, f"{topic}: the end is not reached"
+            deadline.check(f"{topic}: the end is not reached")
             for message in consumer.consume(10_000, 0.5):
                 if message.error() is None:
                     yield message.key() or b"", json.loads(message.value())

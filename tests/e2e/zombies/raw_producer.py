@@ -16,7 +16,7 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
 from tests.e2e.routing import GROUP_KEY, TRANSACTION_KEY, Coordinator, Leader, Router
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 PRODUCE, INIT, ADD, ADD_OFFSETS, END, COMMIT = 0, 22, 24, 25, 26, 28
 DEADLINE_S: Final = 20.0
@@ -197,8 +197,8 @@ class RawProducer:
 
 def _until_told(ask: Any) -> None:
     """Ask until the answer is not to come again; it must be yes."""
-    deadline = time.monotonic() + stretched(DEADLINE_S)
+    deadline = Deadline(DEADLINE_S)
     while (error := ask()) in NOT_YET or error is ErrorCode.not_enough_replicas:
-        assert time.monotonic() < deadline, error
+        deadline.check(error)
         time.sleep(0.01)
     assert error is ErrorCode.none, error
