@@ -165,17 +165,25 @@ def back_up_and_restore(deployment):
         guide.says("you can kill the workers")
         shell.kill("worker")
         shell.stop("console")
-        *restore, resync, back_up = guide.rest()
+        *restore, list_groups, resync, back_up = guide.rest()
         deployment.type(*restore)
         kept = eventually(checks.read_topic, deployment)
         lost = load.go_back_to(kept, at_least=at_least, at_most=at_most)
         report(f"  {lost} orders are lost, all from after the cut")
+        guide.says("Repeat this command until every group is empty")
+        eventually(_check_groups_are_empty, deployment, list_groups)
         guide.says("Restore each sink's target to a time before the cut, or [resync the sink]")
         _restore_targets(shell.folder)
         shell.run(resync)
         guide.says("Then start the clients")
         deployment.start_clients()
         shell.run(back_up, **password)
+
+
+def _check_groups_are_empty(deployment, list_groups):
+    groups = json.loads(deployment.shell.run(f"{list_groups} -q -o json"))
+    states = {group["state"].lower() for group in groups}
+    expect(states == {"empty"}, f"some groups still have members: {groups}")
 
 
 def _dump_targets(deployment):
