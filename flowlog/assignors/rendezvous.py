@@ -121,7 +121,7 @@ def _holder(unit: Unit, current: dict[Partition, str]) -> str | None:
 
 
 class _Room:
-    """How many more units each member may take. The total equals the unassigned units."""
+    """Counts how many more units each member may take. The total equals the unassigned units."""
 
     def __init__(self, members: tuple[str, ...], unit_count: int, loads: Counter[str]) -> None:
         self.share, self.extras = divmod(unit_count, len(members))
@@ -177,7 +177,7 @@ def _shed(holders: Holders, room: _Room, sizes: Counter[str], score: Score) -> N
 
 
 class _Spread:
-    """How many units of each sub-topology a member should have at most."""
+    """The limits on how many units of each sub-topology a member should have."""
 
     def __init__(self, sizes: Counter[str], holders: Holders, member_count: int) -> None:
         self._most = {name: -(-size // member_count) for name, size in sizes.items()}

@@ -63,7 +63,7 @@ class LogCut:
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """A cluster at one instant."""
+    """A backup's consistent point: the cluster's metadata, and where each log ended at one instant."""
 
     time_ms: int
     paused_s: float

@@ -97,6 +97,8 @@ class Debugger:
         debugger: Any = self
 
         class StepPdb(pdb.Pdb):
+            """A pdb that prompts one thread at a time, and whose `quit` lets the app continue."""
+
             def interaction(self, *arguments: Any) -> None:
                 with debugger._prompt_lock:
                     super().interaction(*arguments)

@@ -267,7 +267,7 @@ class Sparingly(logging.Filter):
 
 @dataclass(slots=True)
 class _Alike:
-    """Lines of one kind since `start`; `last` is the last suppressed message."""
+    """A count of the log lines of one kind since `start`; `last` is the last suppressed message."""
 
     start: float
     level: int

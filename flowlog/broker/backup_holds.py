@@ -17,7 +17,7 @@ WRITES: Final = frozenset({0, 8, 22, 24, 25, 26, 28, 78, 79})
 
 
 class BackupHolds:
-    """The pauses and holds of all backups, each by the backup's id."""
+    """Tracks which backups have suspended writes, compaction or remote retention, by backup id."""
 
     def __init__(self) -> None:
         self.run_id = uuid4()

@@ -93,7 +93,7 @@ class _Bucket:
 
 
 class _Accounts(Generic[T]):
-    """The state of the `TRACKED_MAX` accounts that were used last."""
+    """An LRU cache of the usage state, of type `T`, of at most `TRACKED_MAX` accounts."""
 
     def __init__(self, new: Callable[[], T]) -> None:
         self._new = new

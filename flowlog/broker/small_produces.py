@@ -54,7 +54,7 @@ class Sender(Protocol):
 
 
 class Written(msgspec.Struct):
-    """The requests of a group whose batches are in the log, below `end_offset`."""
+    """Produce requests that were appended together, below `end_offset`, and await their responses."""
 
     partition: Partition
     end_offset: int
@@ -220,7 +220,7 @@ class ProduceGroup:
 
 
 class SmallProduces:
-    """Collects the groups of one pass of the event loop; shared by all connections."""
+    """Groups the small Produce requests of one event loop pass by partition; shared by all connections."""
 
     def __init__(self, spawn: Spawn) -> None:
         self._spawn = spawn

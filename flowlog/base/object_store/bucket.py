@@ -1,4 +1,7 @@
-"""An `ObjectStore` on S3. The server must support If-None-Match on writes, and If-Match for `replace` and the lock."""
+"""Stores files in an S3 bucket: the S3 implementation of `ObjectStore`.
+
+The server must support If-None-Match on writes, and If-Match for `replace` and the lock.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +68,7 @@ class _NoCredentialsError(ObjectStoreError):
 
 
 class BucketStore:
-    """An `ObjectStore` of the objects under one prefix of a bucket."""
+    """Reads and writes files as the objects under one prefix of an S3 bucket (an `ObjectStore`)."""
 
     def __init__(
         self, bucket: str, prefix: str, settings: Mapping[str, str], *, fails_fast: bool
@@ -417,7 +420,7 @@ class _StreamedBody(io.RawIOBase):
 
 
 class _ObjectUpload:
-    """An `Upload` that stays in memory until it is complete, so that boto3 can repeat it.
+    """A new object, buffered in memory until it is complete, so that boto3 can retry its upload.
 
     It takes one request.
     """

@@ -1,4 +1,4 @@
-"""An `ObjectStore` in a folder."""
+"""Stores files in a local folder: the file system implementation of `ObjectStore`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _ABANDONED_S: Final = 3600.0
 
 
 class FolderStore:
-    """An `ObjectStore` of the files in a folder.
+    """Reads and writes the files of a local folder, through the same interface as S3 (`ObjectStore`).
 
     The lock is the operating system's, so it ends with its process. `create` needs hard links.
     """
@@ -200,7 +200,7 @@ class FolderStore:
 
 
 class _FileUpload:
-    """An `Upload` that writes straight to its file."""
+    """A new file in the folder, to which each chunk is written directly (an `Upload`)."""
 
     def __init__(self, path: Path, file: BinaryIO) -> None:
         self.path, self._file = path, file

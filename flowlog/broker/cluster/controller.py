@@ -14,7 +14,7 @@ from flowlog.errors import KafkaError
 
 
 class ClusterController(Controller):
-    """A `Controller` that writes through the quorum, and only while this node is the active one.
+    """Writes metadata changes through the quorum, and only while this node is the active controller.
 
     `ImageFollower` applies the committed records, here as on every other node.
     """

@@ -47,7 +47,7 @@ R = TypeVar("R")
 
 
 class ClusterShareStates:
-    """A `SharePersister` that sends each operation to the broker that coordinates the state.
+    """Routes each operation on share group state to its coordinator's broker (a `SharePersister`).
 
     Retries while a state's coordinator moves. Each share partition has one operation in flight at a
     time, so nothing overtakes a retry.
@@ -158,13 +158,13 @@ SUMMARY: Final = StateApi(87, 1, "read_share_group_state_summary", "ReadStateSum
 
 
 class Connection(Protocol):
-    """The part of `Peer` that is needed here."""
+    """The interface for sending a request to another broker; `Peer` implements it."""
 
     async def call(self, api_key: int, version: int, request: Any, *, timeout_s: float) -> Any: ...
 
 
 class _Batch:
-    """The rows of one request and of its response; `answers` is empty if no response came."""
+    """The operations that go in one request, and their results; `answers` is empty if no response came."""
 
     def __init__(self) -> None:
         self.rows: dict[SharePartitionKey, Any] = {}
@@ -173,7 +173,7 @@ class _Batch:
 
 
 class RemoteShareStates:
-    """A `SharePersister` for the states on another broker, over one connection.
+    """A client for the share group state on another broker, over one connection (a `SharePersister`).
 
     COORDINATOR_NOT_AVAILABLE may also mean that no response came, so the outcome is unknown.
     """

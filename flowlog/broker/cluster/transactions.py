@@ -37,7 +37,7 @@ Outcomes = Mapping[TopicPartition, ErrorCode]
 
 
 class ClusterMarkers:
-    """A `MarkerPort` that sends each marker to its partition's leader, local or remote."""
+    """Sends each transaction marker to its partition's leader, local or remote (a `MarkerPort`)."""
 
     def __init__(self, cluster: Cluster, local: MarkerPort) -> None:
         self._cluster = cluster

@@ -63,7 +63,10 @@ class Endpoint:
 
 @dataclass(frozen=True)
 class ListenerSettings:
-    """A listener name's protocol and settings. A node may connect to such a listener and have none."""
+    """The security protocol and settings for one listener name.
+
+    A node may use them to connect to other nodes, without opening such a listener itself.
+    """
 
     name: str
     protocol: str

@@ -61,7 +61,7 @@ class UnknownOutcomeError(StorageError):
 
 
 class PartitionMetadataLog:
-    """`MetadataLog` over partition 0 of `__cluster_metadata`; kept for ever."""
+    """Stores and loads metadata records in partition 0 of `__cluster_metadata`, which is kept for ever."""
 
     def __init__(
         self,

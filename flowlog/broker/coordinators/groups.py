@@ -71,7 +71,7 @@ S = TypeVar("S")
 
 
 class SettingsCache(Generic[S]):
-    """Per-group settings, cached until the metadata changes.
+    """A cache of each group's settings, of type `S`. It is cleared when the metadata changes.
 
     Every heartbeat and every share fetch reads them.
     """

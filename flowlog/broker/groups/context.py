@@ -110,7 +110,7 @@ def no_topics() -> Topics:
 
 
 class SettingsSource(Protocol):
-    """The settings of a single group: its own where it has any, else the broker's."""
+    """A function that returns a group's settings: its own where it has any, else the broker's."""
 
     def __call__(self, group_id: str) -> GroupSettings: ...
 

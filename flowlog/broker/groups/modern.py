@@ -207,7 +207,10 @@ UNSEEN: Final = -1
 
 
 class ModernGroup(Generic[M, A, Own]):
-    """A group's durable state, plus its timers and rebalance reasons."""
+    """A consumer or share group: its durable state, plus its timers and rebalance reasons.
+
+    The type parameters are those of `ModernState`.
+    """
 
     state_type: type[ModernState[M, A, Own]]
 

@@ -58,7 +58,10 @@ HeartbeatDecision: TypeAlias = Decision[HeartbeatResult, GroupsRecord]
 
 
 class ModernDraft(Generic[M, A, Own]):
-    """The group's next state, and the records that produce it."""
+    """A working copy of a group's state, which collects changes and the records that produce them.
+
+    `M` is the member metadata, `A` the current assignment, `Own` the record specific to this group type.
+    """
 
     new_epoch_line: str
     """Log message format; takes the group id, the new epoch and the reason."""

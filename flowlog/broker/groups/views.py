@@ -67,7 +67,7 @@ def describe_classic_group(group: ClassicGroup) -> GroupView:
 
 
 class TopicRow(NamedTuple):
-    """Partitions of a topic that exists."""
+    """One existing topic in a member's assignment, with the assigned partitions."""
 
     topic_id: UUID
     name: str
@@ -78,7 +78,7 @@ V = TypeVar("V")
 
 
 class ModernGroupView(NamedTuple, Generic[V]):
-    """A consumer group or a share group as it is now."""
+    """A snapshot of a consumer group or a share group. `V` is the type of its members' snapshots."""
 
     group_id: str
     state: str

@@ -72,7 +72,7 @@ read_request = read_fetch_request
 
 
 class Served(NamedTuple):
-    """One partition's records in a response, with their fetch offset and row."""
+    """The records read from one partition, with their fetch offset and their entry in the response."""
 
     partition: Partition
     offset: int

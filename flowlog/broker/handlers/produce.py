@@ -78,7 +78,10 @@ Appended = tuple[Partition, int, ProducePartitionResult]  # partition, end offse
 
 
 class ClusterResults(Results):
-    """Results that get leader hints when they are written, which may be seconds from now."""
+    """A Produce response's results in a cluster, with the context needed to add leader hints.
+
+    The hints are added when the response is written, which may be seconds from now.
+    """
 
     context: RequestContext
 

@@ -60,7 +60,10 @@ class VoterList(NamedTuple):
 
 
 class State(NamedTuple):
-    """State that must survive a crash: voting twice in an epoch could elect two leaders."""
+    """A node's durable election state: its epoch, its leader and its vote.
+
+    It must survive a crash: voting twice in an epoch could elect two leaders.
+    """
 
     epoch: int = NO_EPOCH
     leader_id: int = NO_NODE
@@ -113,7 +116,7 @@ class Timeouts(NamedTuple):
 
 
 class RaftLog(Protocol):
-    """The log's end, for the machine. The shell reads and writes it."""
+    """The machine's view of where the metadata log and its epochs end. The shell does the log's I/O."""
 
     def end(self) -> Position:
         """The end of all appended records; on a voter they are on disk."""
@@ -203,7 +206,7 @@ class Progress:
 
 
 class RaftMachine:
-    """One node's part in the quorum."""
+    """One node's Raft state machine, which decides on elections and commits."""
 
     def __init__(
         self,

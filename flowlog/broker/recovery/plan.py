@@ -77,7 +77,7 @@ class PartitionPlan:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The recovered cluster: all that `apply` needs, and what the operator is shown."""
+    """The plan for the recovered cluster: all that is needed to apply it, and to show it to the operator."""
 
     surveys: tuple[Survey, ...]
     cluster_id: str

@@ -56,7 +56,7 @@ class OpenTransaction(msgspec.Struct, frozen=True):
 
 
 class Commit(msgspec.Struct, frozen=True):
-    """A commit that its coordinator had decided, and not finished."""
+    """A transaction's commit that its coordinator had decided, and not finished."""
 
     producer_id: int
     producer_epoch: int
@@ -80,7 +80,10 @@ class Copy(msgspec.Struct, frozen=True):
 
 
 class Metadata(msgspec.Struct, frozen=True):
-    """As much of a metadata log as can be read, committed or not: a majority may have had it."""
+    """A snapshot of as much of a survivor's metadata log as can be read.
+
+    It includes uncommitted records, because a majority may have had them.
+    """
 
     epoch: int
     end_offset: int

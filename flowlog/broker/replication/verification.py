@@ -22,7 +22,7 @@ VERIFICATIONS_MAX: Final = 1_000
 
 
 class Verification:
-    """A producer's pending verification, shared by its batches."""
+    """A pending check that a producer's transaction includes the partition, shared by its batches."""
 
     __slots__ = ("is_implicit", "lowest_sequence", "producer_epoch")
 

@@ -35,7 +35,7 @@ class RefusedError(Exception):
 
 
 class Exchange(Protocol):
-    """One attempt to log in."""
+    """The interface for the server side of one SASL login attempt."""
 
     async def step(self, message: bytes) -> Step:
         """Take the client's next message. Raises RefusedError."""

@@ -24,14 +24,14 @@ UNANSWERED: Final = object()
 
 
 class Now(NamedTuple):
-    """One moment on two clocks."""
+    """The current time, on both the monotonic clock and the wall clock."""
 
     monotonic_ms: int  # for deadlines: never goes back
     wall_ms: int  # for what is stored: milliseconds since 1970, UTC
 
 
 class Reply(Generic[R]):
-    """A response that is set once, now or later. The machine sets it; the runtime awaits it."""
+    """A response of type `R` that is set once, now or later. The machine sets it; the runtime awaits it."""
 
     __slots__ = ("_listener", "_value")
 
@@ -63,7 +63,7 @@ class Reply(Generic[R]):
 
 
 class Decision(NamedTuple, Generic[R, Rec]):
-    """One decision of a state machine.
+    """A state machine's result for a request or timer: a response (`R`), and records (`Rec`) to write.
 
     `response` is sent once `records` are committed. A `Reply` is sent when it is answered, so a
     reply that depends on the records must be answered in `on_written`. That callback runs once:
@@ -144,7 +144,10 @@ class CommitLog(Protocol):
 
 
 class Machine(Protocol[Rec]):
-    """The state of one shard. Only `replay` changes what is durable, live and at load alike."""
+    """The interface of one shard's state machine, whose records have the type `Rec`.
+
+    Only `replay` changes what is durable, live and at load alike.
+    """
 
     def encode(self, record: Rec) -> LogEntry:
         """The bytes of a record for the log."""
@@ -183,7 +186,7 @@ K = TypeVar("K", bound=Hashable)
 
 
 class DeadlineQueue(Generic[K]):
-    """A priority queue of keys, ordered by their deadlines.
+    """A priority queue of keys of type `K`, ordered by their deadlines.
 
     Each key has at most one deadline, in milliseconds of the monotonic clock.
 

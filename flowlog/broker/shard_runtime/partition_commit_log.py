@@ -22,7 +22,7 @@ from .machine import CoordinatorMarker, CoordinatorRecord, LogEntry, RecordProdu
 
 
 class PartitionCommitLog:
-    """`CommitLog` over a partition that this broker leads."""
+    """A coordinator's append-only log, stored in a partition that this broker leads (a `CommitLog`)."""
 
     def __init__(self, partition: Partition, clock: Clock) -> None:
         self._partition = partition

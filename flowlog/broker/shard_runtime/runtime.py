@@ -143,7 +143,7 @@ class ShardState(enum.Enum):
 
 
 class ShardRuntime(Generic[M]):
-    """One shard: its machine, its log, and the writes that wait to be committed."""
+    """Runs one shard's state machine, of type `M`, with its log and the writes that wait to be committed."""
 
     def __init__(
         self,

@@ -66,7 +66,7 @@ M = TypeVar("M", bound=Machine[Any])
 
 
 class Shards(Generic[M]):
-    """The shards that this broker leads, by partition.
+    """The shards that this broker leads, by partition. `M` is the type of their state machines.
 
     Deadlines and delayed commits are handled only while `run` runs.
     """
@@ -201,7 +201,7 @@ class Shards(Generic[M]):
 
 
 class Coordinator(Generic[M]):
-    """Base class of the group, transaction and share state coordinators.
+    """Base class of the group, transaction and share state coordinators; `M` is a shard's state machine.
 
     `run` is its background task; `load` and `unload` follow the leadership of the topic's partitions.
     """

@@ -54,7 +54,7 @@ class WantedRecords:
 
 @dataclass(slots=True)
 class SharedRecords:
-    """The answer for one partition."""
+    """One partition's result in a ShareFetch: its records and the acquired offsets, or an error."""
 
     partition: TopicPartition
     error: KafkaError | None = None

@@ -68,7 +68,7 @@ class ShareSettings(NamedTuple):
 
 
 class ShareSettingsSource(Protocol):
-    """The settings of a group, by its id."""
+    """A function that returns a share group's settings, given its id."""
 
     def __call__(self, group_id: str) -> ShareSettings: ...
 

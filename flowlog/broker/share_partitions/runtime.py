@@ -165,7 +165,10 @@ class _Write:
 
 
 class SharePartitionRuntime:
-    """One share partition that is served. Times are monotonic milliseconds."""
+    """Serves one share partition: reads its records, and saves its delivery state.
+
+    Times are monotonic milliseconds.
+    """
 
     def __init__(
         self,

@@ -26,7 +26,10 @@ logger = logging.getLogger(__name__)
 
 
 class FolderStamp:
-    """The stamp in the metadata log's folder. A folder without one is trusted."""
+    """Detects a copied data folder, by a file's change time (the *stamp*) in the metadata log's folder.
+
+    A folder without a stamp is trusted.
+    """
 
     def __init__(self, files: FileSystem, directory: str) -> None:
         """Raises OSError."""

@@ -30,7 +30,7 @@ _Waiting = deque[tuple[int, asyncio.Future[None]]]
 
 
 class GroupCommit:
-    """The flushes under way, for all logs of a broker. Runs on one event loop."""
+    """Flushes a broker's logs in threads, with one fsync for many waiters. Runs on one event loop."""
 
     def __init__(self) -> None:
         self._rounds: dict[PartitionLog, _Waiting] = {}

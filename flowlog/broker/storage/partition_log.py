@@ -119,7 +119,10 @@ class Cut(NamedTuple):
 
 
 class RemotePart(NamedTuple):
-    """A summary of the records below `end_offset`, with which a log can continue without them."""
+    """The leader epochs and producer state of the records in remote storage, below `end_offset`.
+
+    With them, the local log can continue without those records.
+    """
 
     end_offset: int
     epochs: Sequence[tuple[int, int]]

@@ -90,7 +90,7 @@ class RecoveryPoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NextPoint(NamedTuple):
-    """A recovery point on its way to the disk."""
+    """The position of a new recovery point that is being saved, and is not published yet."""
 
     segment: LogSegment
     generation: int

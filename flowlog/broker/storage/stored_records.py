@@ -13,7 +13,7 @@ from flowlog.errors import StorageError
 
 
 class StoredRecords:
-    """Whole batches in a segment, checked already; `len` says how many bytes were not read yet.
+    """A reader of whole, verified batches in a segment; `len` says how many bytes were not read yet.
 
     Its file is kept open until `close`, so that they can be read whatever becomes of the segment.
     """

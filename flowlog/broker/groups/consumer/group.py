@@ -121,7 +121,7 @@ NO_PARTITIONS: Final[Mapping[int, int]] = {}
 
 
 class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord]):
-    """A group whose members commit offsets and revoke partitions before reassignment."""
+    """A KIP-848 consumer group, whose members commit offsets and revoke partitions before reassignment."""
 
     state: ConsumerState
     state_type = ConsumerState

@@ -45,7 +45,7 @@ class CommittedOffset(NamedTuple):
 
 
 class OffsetRecord(NamedTuple):
-    """A group's offset in a partition; None: it has none any more."""
+    """The record of a group's committed offset in a partition; None deletes it."""
 
     group_id: str
     topic: str
@@ -61,7 +61,7 @@ class TransactionalOffset(NamedTuple):
 
 
 class TransactionEnd(NamedTuple):
-    """A producer's transaction ended, as far as this shard's offsets are concerned."""
+    """The record that commits or aborts a producer's pending offsets in this shard."""
 
     marker: CoordinatorMarker
 
@@ -91,7 +91,7 @@ class StoredGroup(NamedTuple):
 
 
 class GroupRecord(NamedTuple):
-    """A classic group; None: it is gone."""
+    """The record of a classic group's state; None deletes it."""
 
     group_id: str
     stored: StoredGroup | None

@@ -52,7 +52,10 @@ class _Last(NamedTuple):
 
 
 class BatchOrder(dict[int, _Last]):
-    """One connection's last batches. Keys are hashed: a topic name may be as long as a client likes."""
+    """Checks the order of one connection's batches, by each producer's last batch for each partition.
+
+    Keys are hashed: a topic name may be as long as a client likes.
+    """
 
     def note_refused(
         self, target: Target, records: Buffer | None, error_code: int, image: MetadataImage

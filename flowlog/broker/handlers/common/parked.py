@@ -21,7 +21,7 @@ R = TypeVar("R")
 class Parked(Generic[R]):
     """A delayed request, due when it is woken or after its timeout.
 
-    The connection then calls `answer`.
+    The connection then calls `answer`, which returns the response, of type `R`.
     """
 
     __slots__ = ("_partitions", "answer", "deadline_s", "is_due", "on_due")

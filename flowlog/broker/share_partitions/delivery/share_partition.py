@@ -119,7 +119,7 @@ def _invalid_state(message: str) -> KafkaError:
 
 
 class Unwritten(NamedTuple):
-    """An update to apply on top of the persisted state."""
+    """The changes of delivery state that have yet to be written, on top of the persisted state."""
 
     start_offset: int
     batches: tuple[StateBatch, ...]

@@ -62,7 +62,7 @@ class SnapshotOffsets:
 
 
 class PrunableLog:
-    """A `CommitLog` that tracks each state's latest snapshot, so that older records can go.
+    """Wraps a shard's log, and tracks each state's latest snapshot so that older records can be deleted.
 
     Its records are dense: one entry, one offset.
     """

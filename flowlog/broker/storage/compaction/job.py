@@ -77,7 +77,7 @@ class CleanedGroup(msgspec.Struct, frozen=True):
 
 
 class JobEnd(msgspec.Struct, frozen=True):
-    """The message that follows the last group of a job; `error` is empty on success."""
+    """The cleaner's last message for a job, after all cleaned segments; `error` is empty on success."""
 
     error: str = ""
     is_end: bool = True

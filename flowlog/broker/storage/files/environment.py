@@ -192,7 +192,7 @@ class LogErrors:
 
 
 class Unloadable(Protocol):
-    """Something that holds memory it can get back from a file."""
+    """The interface of an object, such as a segment, that can free data and reload it from a file."""
 
     def unload(self) -> None: ...
 

@@ -27,7 +27,7 @@ SCAN_CHUNK_BYTES: Final = 1024 * 1024
 
 
 class Located(NamedTuple):
-    """A batch and where it lies in its file. The view may hold no more than the header."""
+    """A batch and where it lies in its file. `header` may hold no more than the header's bytes."""
 
     position: int
     end: int

@@ -109,7 +109,7 @@ class OffsetIndex:
 
 
 class TimeIndex:
-    """The largest timestamp so far, at some of a segment's batches."""
+    """A sparse index from timestamps to offsets: the largest timestamp so far, at some of the batches."""
 
     __slots__ = ("base_offset", "offsets", "timestamps")
 
