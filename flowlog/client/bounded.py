@@ -35,7 +35,7 @@ OnDeleted = Callable[[Partition, OffsetRange], object]
 
 
 class Clock(Protocol):
-    """The time: the system's, or a simulation's."""
+    """The interface of a clock: the system's, or a simulation's."""
 
     def now_ms(self) -> int:
         """Milliseconds since 1970; it may jump."""

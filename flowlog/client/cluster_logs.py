@@ -21,7 +21,7 @@ _SMALL_FETCHES: Final = {"max.partition.fetch.bytes": "32768", "fetch.wait.max.m
 
 
 class ClusterLogs(LogAccess):
-    """A `BoundedReader`'s access to a real cluster."""
+    """Looks up offsets and opens partition readers on a real cluster, for reads of offset ranges."""
 
     def __init__(
         self, cluster: Cluster, transport: str | None = None, *, committed_only: bool = True

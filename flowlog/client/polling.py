@@ -11,7 +11,7 @@ TopicPart = tuple[str, int]
 
 @dataclass(slots=True)
 class Polled:
-    """Messages by partition, and the end offsets of the partitions that were read to their end.
+    """The result of one poll: messages by partition, and the end offsets that were reached.
 
     A message has the methods of confluent-kafka's `Message`.
     """

@@ -85,7 +85,7 @@ class TokenCommand:
 
 
 class KeptToken:
-    """Asks a callback again only when half of its token's time is over, or a broker refuses it."""
+    """Caches a callback's token until half of its lifetime is over, or a broker refuses it."""
 
     def __init__(self, callback: Callback, config: str | None) -> None:
         self._callback, self._config = callback, config

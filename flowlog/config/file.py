@@ -32,7 +32,7 @@ _VARIABLE: Final = re.compile(r"\$\{(\w+)\}")
 
 @dataclass(frozen=True, slots=True)
 class ConfigFile:
-    """A file with its chosen profile, and the environment that overrides it."""
+    """A parsed `flowlog.toml` with its chosen profile, and the environment that overrides it."""
 
     path: Path | None = None
     """None if there is no file."""

@@ -51,7 +51,7 @@ class Catalog:
 
 
 class CatalogCache(Cluster):
-    """A `Cluster` that caches its `Catalog`.
+    """An admin connection to the cluster that caches its `Catalog`.
 
     It caches `metadata` too: listing groups or transactions asks for it twice.
 

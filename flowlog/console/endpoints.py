@@ -211,7 +211,10 @@ class Endpoints:
 
 
 class _Parameters:
-    """A function's parameters after the first `own_count`. Its methods raise `ConfigError`."""
+    """Parses a request's query or JSON body into the arguments of a route's function.
+
+    It skips the function's first `own_count` parameters. Its methods raise `ConfigError`.
+    """
 
     def __init__(self, function: Callable[..., Any], own_count: int = 1) -> None:
         types = get_type_hints(function, include_extras=True)

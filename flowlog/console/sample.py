@@ -35,7 +35,7 @@ UNREADABLE_WHY: Final = "the coordinator is changing, or this login may not desc
 
 
 class Lag(NamedTuple):
-    """A group's lag; see `Unread`. None means unknown."""
+    """A consumer group's lag, in records and in seconds. None means unknown; `Unread` has the details."""
 
     lag: int | None = None
     lag_seconds: float | None = None

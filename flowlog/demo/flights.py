@@ -29,7 +29,7 @@ FEWEST_DEPARTURES: Final = 3  # one unlucky flight does not make a bad route
 
 
 class Flight(msgspec.Struct, frozen=True):
-    """One report. A cancelled flight has no delay."""
+    """The report of one flight's departure or cancellation. A cancelled flight has no delay."""
 
     scheduled: datetime
     delay_minutes: int | None  # negative: it left early

@@ -30,7 +30,7 @@ _ALL_ROWS: Final = RowFilter()
 
 
 class AppTable(Source):
-    """An app's table as a `Source`, fetched from its workers for one statement.
+    """An app's table that SQL can scan as Arrow batches, fetched from its workers for one statement.
 
     Its methods raise as those of `TableRequests`. `stack` deletes its copies.
     """

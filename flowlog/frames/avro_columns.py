@@ -50,7 +50,7 @@ def avro_reader(schema: Parsed, names: Collection[str]) -> ArrayReader:
 
 
 class _Readers:
-    """Builds the `ArrayReader` for each part of one Avro schema."""
+    """Builds, for each part of one Avro schema, the reader that turns its values into an Arrow array."""
 
     def __init__(self, schema: Parsed) -> None:
         self._definition = schema.definition

@@ -54,7 +54,7 @@ _DEBEZIUM_TIMES: Final[Mapping[str, type]] = {
 
 
 class Reading(NamedTuple):
-    """How a topic's keys or values are decoded, and what is declared about the results."""
+    """The format, the decoding function and the declared type of a topic's keys or values."""
 
     format: str
     decode: Decode

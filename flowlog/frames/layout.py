@@ -61,7 +61,7 @@ class ValueColumn:
 
 
 class Layout:
-    """The fields that are declared or have been seen, and a column for each."""
+    """Maps each field of the values, whether declared or seen in the data, to an Arrow column."""
 
     def __init__(
         self,

@@ -67,7 +67,7 @@ class TopicOptions:
 
 @dataclass(slots=True)
 class Plan:
-    """What one scan converts, and the keys and values that it could not decode."""
+    """The columns that one scan converts, and counts of the keys and values that it could not decode."""
 
     schema: Any
     values: list[str]
@@ -79,7 +79,7 @@ class Plan:
 
 
 class RecordColumns:
-    """Converts the batches of one topic. Any thread may call it."""
+    """Converts one topic's raw batches to typed columns. Any thread may call it."""
 
     def __init__(
         self,

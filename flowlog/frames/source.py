@@ -22,7 +22,7 @@ Batches = Generator[Any, None, None]
 
 
 class FieldRange(NamedTuple):
-    """Values of a column of times, dates or integers, as Arrow stores them. Both ends are inclusive."""
+    """An inclusive range of values in a column of times, dates or integers, as Arrow stores them."""
 
     column: str
     low: int
@@ -47,7 +47,7 @@ EVERYTHING: Final = Selection()
 
 
 class Gap(NamedTuple):
-    """A reason why a result may not have the rows that its reader expects; or surely has not."""
+    """A warning that a result may have other rows than its reader expects; with `is_sure`, it does."""
 
     text: str
     hint: str
@@ -80,7 +80,7 @@ class ColumnsChangedError(FlowlogError):
 
 
 class Source(ABC):
-    """A topic or a table as of one moment. Every scan gives the same rows."""
+    """A topic or a table as of one moment, to scan as Arrow batches. Every scan gives the same rows."""
 
     name: str
 

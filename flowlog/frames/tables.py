@@ -35,7 +35,7 @@ _TYPES: Final = {"_partition": pa.int32(), "_closed": pa.bool_()}
 
 
 class TableSource(Source):
-    """Rows of an app's table as a `Source`, kept in a temporary file.
+    """A copy of rows of an app's table, kept in a temporary file and scanned as Arrow batches.
 
     It has a row for each key, or for each window of a key. Its columns fit all rows.
     """

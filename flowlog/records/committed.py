@@ -35,7 +35,10 @@ class OldFormatError(CorruptBatchError):
 
 @dataclass(slots=True)
 class CommittedBatches:
-    """Whole batches with verified checksums. The first may begin before the fetched offset."""
+    """The committed batches of one partition's fetch, whole and with verified checksums.
+
+    The first may begin before the fetched offset.
+    """
 
     next_offset: int
     """Where the next fetch starts: after markers and aborted batches too."""

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from .worker_processes import Workers
 
     class ViewResult(Table[Any, V], Stream[Any, V]):  # type: ignore[misc]  # Only the query tells which.
-        """For type checkers: a table or a stream."""
+        """The result of `App.view`, for type checkers: a table or a stream, with values of the type `V`."""
 
 
 class App(DeclaredApp):

@@ -52,7 +52,10 @@ Use = Literal["run", "dev", "command"]
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """Who runs the broker. The addresses are "" until it serves them; `http` is the worker's."""
+    """The content of the `holder` file, which describes the process that runs the folder's broker.
+
+    The addresses are "" until it serves them; `http` is the worker's.
+    """
 
     use: Use
     pid: int

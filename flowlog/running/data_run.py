@@ -34,7 +34,7 @@ _AFTER_RUNS: Final = WeakKeyDictionary[RunnableApp, tuple[StepDigests, StepDiges
 
 @dataclass(frozen=True, slots=True)
 class Consent:
-    """What the user allows with `--yes` and `--keep-state`.
+    """The options `--yes` and `--keep-state`, by which the user allows or declines a recompute.
 
     `command` repeats the run; "" if Python has called it.
     """

@@ -44,7 +44,10 @@ REMEMBER_S: Final = 10.0
 
 
 class DevTargets:
-    """Keeps half-computed results from one worker's targets and queries. Making one may ask the user."""
+    """Hides one worker's half-computed results from its sinks' targets and from queries.
+
+    Making one may ask the user whether to replace an earlier run's rows.
+    """
 
     def __init__(
         self, app: RunnableApp, admin: Admin, record_dir: Path, ask: Callable[[str], bool]

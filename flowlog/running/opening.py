@@ -143,7 +143,7 @@ def _may_replace(error: BaseException | None) -> bool:
 
 
 class _Block:
-    """What one `with` block has opened."""
+    """Opens and closes the connection of one `with` block, and its worker if it has one."""
 
     def __init__(
         self, app: RunnableApp, settings: ClientSettings, worker: WorkerSettings | None

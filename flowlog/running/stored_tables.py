@@ -81,7 +81,9 @@ _WINDOWS: Final[Mapping[str, Callable[..., kinds.WindowKind]]] = {
 
 
 class StoredTables:
-    """The tables of the live version of each app. `stack` stops their servers and closes their stores.
+    """Serves the stored tables of each app's live version over local HTTP.
+
+    `stack` stops their servers and closes their stores.
 
     unrecorded: the apps with tables that an earlier release has left without a description.
     """
@@ -108,7 +110,7 @@ class StoredTables:
 
 
 class _StoredApp:
-    """Stands in for a worker, as a `TaskHost` and for the routes of tables.
+    """Stands in for an app's worker, so that the HTTP routes of tables can answer from its stores.
 
     Each table has tasks of its own.
     """
@@ -212,7 +214,7 @@ class _StoredApp:
 
 @dataclass(slots=True)
 class _StoredTask:
-    """Stands in for the task of one partition of a table, as a `QueriedTask`."""
+    """Gives queries the store of one partition of a table, in place of a worker's task."""
 
     app: _StoredApp
     sub_topology: SubTopology
@@ -263,7 +265,7 @@ class _ShownStore:
 
 @dataclass(eq=False, kw_only=True)
 class _RecordedNode(StoreNode):
-    """Stands in for a table's node, as its `TableRecord` describes it."""
+    """Stands in for a table's node in the app's graph. It is made from the table's saved description."""
 
     prefix: bytes
 

@@ -95,8 +95,7 @@ class AppRecord(msgspec.Struct, frozen=True):
 
 
 class ShownMark(msgspec.Struct, frozen=True):
-    """Says that the shown rows are those of the store at `position`, as the code with this checksum
-    makes them.
+    """A record of the store's position and the code's checksum for which the shown rows were made.
 
     ends: by its start, the end of each custom window.
     """
@@ -131,7 +130,10 @@ def read_records(folder: DataFolder) -> list[AppRecord]:
 
 
 class TableRecorder:
-    """Keeps a folder's records up to date for one worker. Give it each store that the worker opens."""
+    """Keeps a folder's table descriptions and shown rows up to date for one worker.
+
+    Give it each store that the worker opens.
+    """
 
     def __init__(self, folder: DataFolder, topology: Topology) -> None:
         self._folder, self._topology = folder, topology
@@ -205,7 +207,7 @@ def _needs_code(node: StoreNode) -> bool:
 
 
 class _ShownRows:
-    """A `StoreWatcher` that stores a table's rows as readers see them.
+    """Watches one store, and saves the table's rows in it as readers see them.
 
     It notes which rows change, and writes them when the store is closed.
     """

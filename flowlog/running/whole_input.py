@@ -41,7 +41,7 @@ _KEEP_STATE: Final = "give the run a data folder (--data DIR), so that it writes
 
 
 class WholeInputApp:
-    """A `RunnableApp` whose sources are histories, and whose sinks have fixed ids."""
+    """A wrapper of an app that makes its sources histories, and gives its sinks fixed ids."""
 
     def __init__(self, app: RunnableApp) -> None:
         """Raises ConfigError if the app would have no input."""

@@ -152,7 +152,7 @@ class DataField:
 
 @runtime_checkable
 class DescribedSource(Protocol):
-    """A source whose files or table declare more than its class does."""
+    """A source connector whose files or table say more about its values' type than their class does."""
 
     def data_type(self) -> DataType:
         """The type of its values. This does I/O, and raises as the source's `read`."""

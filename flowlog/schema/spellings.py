@@ -89,7 +89,7 @@ _DURATION: Final = re.compile(
 
 
 class PlainForm(NamedTuple):
-    """Texts that need no parser: each is its own JSON, between quotes and after one replacement.
+    """A regular expression for texts that need no parser: quotes and one replacement make them JSON.
 
     The pattern means the same in Python and in RE2.
     """

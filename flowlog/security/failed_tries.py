@@ -16,7 +16,10 @@ CLIENTS_MAX: Final = 10_000
 
 
 class FailedTries:
-    """Counts different wrong secrets: a program that repeats an old one locks nobody out."""
+    """Counts each client's wrong secrets, and says how long one with too many must wait.
+
+    Only different ones count, so a program that repeats an old one locks nobody out.
+    """
 
     def __init__(self, noun: str | None) -> None:
         """`noun` names the kind of secret in the log. With None, nothing is logged."""

@@ -37,7 +37,7 @@ class LoginError(OSError):
 
 @dataclass(frozen=True)
 class SaslLogin:
-    """A mechanism, with a user and password or with a source of tokens."""
+    """A client's SASL login: a mechanism, with a user and password or with a source of tokens."""
 
     mechanism: str
     user: str = ""

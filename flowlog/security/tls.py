@@ -44,7 +44,7 @@ _in_use_lock: Final = threading.Lock()
 
 @dataclass(frozen=True, kw_only=True)
 class TlsSettings:
-    """One side's certificate, and what it demands of the other side."""
+    """The TLS settings of a server or a client: its certificate, and what it demands of its peer."""
 
     key_store: Store = field(default_factory=Store)
     trust_store: Store = field(default_factory=Store)
@@ -58,7 +58,7 @@ class TlsSettings:
 
 
 class Validity(NamedTuple):
-    """Whom a certificate names, when it is valid, and which store has it."""
+    """A certificate's subject and period of validity, and the key store or trust store that has it."""
 
     subject: str
     start: datetime

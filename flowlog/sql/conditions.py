@@ -17,7 +17,7 @@ Column = tuple[str, ...]
 
 
 class Edge(NamedTuple):
-    """A place between values: just before or after a constant, which is as DuckDB stores it."""
+    """One end of an interval: just before or after a constant, which is as DuckDB stores it."""
 
     rank: int
     value: Any = None

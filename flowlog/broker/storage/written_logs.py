@@ -40,7 +40,7 @@ logger = logging.getLogger(__name__)
 
 
 class WrittenLog(NamedTuple):
-    """A lower bound on a log's contents."""
+    """A log's last recorded end offset and segments: a lower bound on its contents."""
 
     end_offset: int = 0
     segments: str = ""

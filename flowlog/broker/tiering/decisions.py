@@ -26,7 +26,7 @@ ROLL_BYTES_MIN: Final = 2**20
 
 @dataclass(frozen=True, slots=True)
 class LocalLog:
-    """A replica's log at one moment."""
+    """A replica's offsets and leader epochs at one moment, to compare with the remote segments."""
 
     start_offset: int
     local_start_offset: int

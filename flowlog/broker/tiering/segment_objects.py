@@ -84,7 +84,7 @@ class Block(NamedTuple):
 
 
 class SegmentIndex(msgspec.Struct, frozen=True):
-    """All that readers and new replicas need to know about one segment."""
+    """A remote segment's index: all that readers and new replicas need to know about the segment."""
 
     stem: str
     """The objects' path without its ending. It shows if they were put in another's place."""

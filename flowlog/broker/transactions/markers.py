@@ -86,7 +86,7 @@ FindShard: TypeAlias = Callable[[str], ShardRuntime[TransactionShard]]
 
 
 class Ending(NamedTuple):
-    """A prepared transaction and its marker."""
+    """A transaction whose outcome is decided, and the marker to write to its partitions."""
 
     transactional_id: str
     transaction: Transaction

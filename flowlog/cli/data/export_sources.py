@@ -29,7 +29,7 @@ _SAMPLE_RECORDS: Final = 1000
 
 
 class TopicExport:
-    """The committed records that the options select, merged by timestamp."""
+    """Reads a topic for an export: the committed records that the options select, merged by timestamp."""
 
     def __init__(self, topic: str, given: Mapping[str, Any], stack: ExitStack) -> None:
         self._cluster = cluster = options.current().cluster()
@@ -106,7 +106,7 @@ class TopicExport:
 
 
 class TableExport:
-    """The rows of a running app's table."""
+    """Reads the rows of a running app's table for an export."""
 
     own_columns = ()
     count_max = None

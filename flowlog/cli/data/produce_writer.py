@@ -52,7 +52,7 @@ def can_write_batches(cluster: Cluster) -> bool:
 
 
 class BatchLoader:
-    """Writes records in whole batches, and keeps the same counts as `RecordWriter`.
+    """Produces records in whole batches, and counts deliveries and failures as `RecordWriter` does.
 
     A record that is too large fails alone. Any other failure ends the load with a `ClientError`.
     """

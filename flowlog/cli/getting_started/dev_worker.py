@@ -146,7 +146,7 @@ def _warm_up(app: Any, admin: Admin) -> None:
 
 
 class _Question:
-    """Puts the questions of `Recompute` to the user at the terminal of `flowlog dev`."""
+    """Asks the user at the terminal of `flowlog dev` to agree to a recompute that has risks."""
 
     def __init__(self, link: DevLink, recompute: Recompute) -> None:
         self._link, self._recompute, self._answer = link, recompute, ""

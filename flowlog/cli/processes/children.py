@@ -140,12 +140,12 @@ class FilesChanged:
 
 @dataclass(frozen=True, slots=True)
 class StopRequested:
-    """Ctrl-C or SIGTERM."""
+    """An event for Ctrl-C or SIGTERM."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChildRequest:
-    """A request from a child with a `DevLink`, which waits for `Child.answer`."""
+    """A request that a child has sent to `flowlog dev`. The child waits for `Child.answer`."""
 
     child: Child
     kind: Request
@@ -154,7 +154,7 @@ class ChildRequest:
 
 @dataclass(frozen=True, slots=True)
 class Typed:
-    """A line from the terminal."""
+    """An event for a line that the user has typed at the terminal."""
 
     line: str
 

@@ -50,7 +50,7 @@ Answer = Literal["yes", "no", "nobody"]
 
 @dataclass(frozen=True, slots=True)
 class _Terms:
-    """The parameters that the parent gives a child through `VARIABLE`, so that it can open the link."""
+    """The parameters for connecting to the parent, which a child gets in an environment variable."""
 
     descriptor: int
     role: Role
@@ -58,7 +58,7 @@ class _Terms:
 
 
 class DevLink:
-    """The child's end of the link, which sends requests to `flowlog dev`."""
+    """The child process's end of its connection to `flowlog dev`, on which it sends requests."""
 
     def __init__(self, terms: _Terms) -> None:
         os.set_inheritable(terms.descriptor, False)
@@ -83,7 +83,7 @@ class DevLink:
 
 
 class ChildLink:
-    """The parent's end of the link, which receives a child's requests.
+    """The parent's end of its connection to a child process, on which it receives requests.
 
     Start the child with `descriptor` and `variables`, and then call `listen`.
     """

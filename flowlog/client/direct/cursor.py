@@ -29,7 +29,10 @@ TopicPart = tuple[str, int]
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Committed records, as `codec.Columns.add` takes them. Skip those before `first_offset`."""
+    """A fetched batch of committed records. Skip those before `first_offset`.
+
+    It has the form that `codec.Columns.add`, in the C extension, takes.
+    """
 
     header: Buffer
     body: Buffer

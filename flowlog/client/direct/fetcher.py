@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class Fetched(Generic[T]):
-    """The result of one poll.
+    """The result of one poll. `T` is the type of its records: single messages, or whole batches.
 
     A *jump* is a forced change of offset, as after an offset out of range or a truncated log.
     """

@@ -64,7 +64,7 @@ Cause = Literal["out of range", "truncated", "recreated"]
 
 @dataclass(frozen=True, slots=True)
 class Jump:
-    """Reading could not go on at `offset`, and goes on at `new_offset`."""
+    """A forced change of offset: reading could not go on at `offset`, and goes on at `new_offset`."""
 
     part: TopicPart
     offset: int

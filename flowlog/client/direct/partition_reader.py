@@ -17,7 +17,7 @@ log: Final = logging.getLogger("flowlog.client")
 
 
 class DirectPartitionReader:
-    """A `PartitionReader` on flowlog's own client. It waits for as long as a broker is away."""
+    """Reads assigned partitions with flowlog's own client. It waits for as long as a broker is away."""
 
     def __init__(
         self, settings: ClientSettings, *, is_strict: bool, committed_only: bool = True

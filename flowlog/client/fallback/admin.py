@@ -50,7 +50,7 @@ _TLS_REFUSALS: Final = ("certificate verify failed", " alert ")
 
 
 class FallbackClient(WireClient):
-    """A `WireClient` that hands a request to librdkafka if the router cannot send it.
+    """A blocking admin client that hands a request to librdkafka if the router cannot send it.
 
     It makes no librdkafka client before it has to. Requests that librdkafka lacks go to the router.
     """

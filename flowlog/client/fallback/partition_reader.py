@@ -47,7 +47,7 @@ class EmptyBatches:
 
 
 class KafkaPartitionReader:
-    """A `PartitionReader` on librdkafka's consumer."""
+    """Reads assigned partitions with librdkafka's consumer, without joining a group."""
 
     def __init__(
         self, settings: ClientSettings, *, is_strict: bool, committed_only: bool = True

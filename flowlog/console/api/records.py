@@ -136,7 +136,7 @@ def tail(
 
 
 class Text(Struct, frozen=True, forbid_unknown_fields=True):
-    """Bytes, as `text` or in `base64`."""
+    """The bytes of a key, value or header to produce, as `text` or in `base64`."""
 
     text: str = ""
     base64: bytes | None = None

@@ -54,7 +54,10 @@ Offsets = dict[str, dict[int, tuple[int, int]]]
 
 
 class Version(msgspec.Struct, frozen=True):
-    """The file as sinks have left it. While it has `mtime_ns`, nobody reads it to compare `crc`."""
+    """A description of the output file as sinks have left it: its layout, offsets, size and checksum.
+
+    While the file's time is `mtime_ns`, nobody reads it to compare `crc`.
+    """
 
     shape: Shape
     offsets: Offsets

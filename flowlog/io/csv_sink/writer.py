@@ -253,7 +253,7 @@ class DraftedFile:
 
 @dataclass(frozen=True, slots=True)
 class FileDraft:
-    """One sink's `Draft`. Publishing it also publishes the other drafts of its file."""
+    """One sink's draft of a file. Publishing it also publishes the other drafts of that file."""
 
     file: DraftedFile
     form: LineFormat

@@ -37,7 +37,7 @@ _BACKOFF_S: Final = Backoff(0.02, 2.56)
 
 
 class TableColumns:
-    """The columns that a sink writes, and whether a table takes them."""
+    """The columns that a sink writes. It checks that they fit an Iceberg table's schema."""
 
     def __init__(self, name: str, run: SinkRun, options: ColumnOptions) -> None:
         """Raises ConnectorError if no table can take the rows."""

@@ -29,7 +29,7 @@ _KEPT_COMMITS: Final = 3
 
 
 class Files(Protocol):
-    """The part of an `ObjectStore` that the sink uses, and that a draft has too."""
+    """The file operations that the sink needs. An object store has them, and so does a draft."""
 
     name: str
 

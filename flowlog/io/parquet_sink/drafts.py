@@ -60,7 +60,10 @@ class _Plan(msgspec.Struct, frozen=True):
 
 
 class FolderDraft:
-    """The `Files` of a folder as they will be, for several threads. Only `create` writes to the store."""
+    """A folder's draft: a thread-safe view of its files as they will be once it is published.
+
+    Until then, `create` is the only file operation that writes to the store.
+    """
 
     def __init__(self, store: ObjectStore, sink_id: str = "") -> None:
         self.name, self._store = store.name, store

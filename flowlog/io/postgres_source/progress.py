@@ -86,7 +86,7 @@ class Range(msgspec.Struct):
 
 
 class RowCount(msgspec.Struct):
-    """The rows that a new partition had under a snapshot, which sees no commit after `lsn`.
+    """The row count of a new table partition under a snapshot, which sees no commit after `lsn`.
 
     unexplained: how many of these rows the changes that were read do not account for.
     """

@@ -24,7 +24,7 @@ log: Final = logging.getLogger("flowlog.io")
 
 
 class TableAlteration:
-    """The changes that one sink needs in a table which sinks have written before."""
+    """Finds and makes the schema changes that one sink needs in a table which sinks have written before."""
 
     def __init__(
         self,

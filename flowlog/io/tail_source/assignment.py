@@ -31,7 +31,9 @@ _COMPRESSION_LAG_NS: Final = 60 * 10**9
 
 
 class FileAssignment:
-    """The `positions` after a scan, and their `files`, both by the position's name.
+    """The assignment of read positions to the files of one directory scan.
+
+    `positions` and their `files` are both keyed by the position's name.
 
     Making it reads files and changes nothing, so it can be discarded if a rotation came between.
     """

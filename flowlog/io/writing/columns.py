@@ -96,7 +96,10 @@ class Layout:
 
 
 class _Cell(NamedTuple):
-    """A column, the expression that reads it from `k`, `key`, `v` or `row`, and what converts that."""
+    """A column, with the Python expression that reads its value and the function that converts it.
+
+    The expression may use the variables `k`, `key`, `v` and `row`.
+    """
 
     column: Column
     code: str

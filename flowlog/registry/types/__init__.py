@@ -24,7 +24,7 @@ TYPES: Final = tuple(_HOMES)
 
 
 class Parsed(Protocol):
-    """A valid schema."""
+    """The interface of a parsed, valid schema, whether Avro, Protobuf or JSON Schema."""
 
     @property
     def identity(self) -> Hashable:

@@ -94,7 +94,10 @@ class Revoke:
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """The group has gone on without the member, perhaps because of a `stall` just before."""
+    """A change of the assignment: the member has lost all its partitions.
+
+    The group has gone on without it, perhaps because of a `stall` just before.
+    """
 
     stall: Stall | None
 

@@ -19,7 +19,7 @@ from flowlog.schema.spellings import NO_FORM, PlainForm
 
 
 class Part(NamedTuple):
-    """A part of a rewritten cell.
+    """A rule that makes one part of a rewritten cell from the groups of a regular expression.
 
     groups: the groups of a pattern, whose texts are joined.
     convert: gets each different text. With None, the whole cell stays as it is.

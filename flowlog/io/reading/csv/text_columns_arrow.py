@@ -25,7 +25,7 @@ _NO_TEXT: Final = "\0"
 
 
 class ArrowTextColumn(TextColumn):
-    """A `TextColumn` whose cells are an Arrow array."""
+    """The text cells of one column of a block, held in an Arrow array."""
 
     def __init__(self, cells: Any) -> None:
         super().__init__(cells)
