@@ -61,7 +61,7 @@ class Answer(msgspec.Struct, frozen=True, tag=True):
 
 
 class Failure(msgspec.Struct, frozen=True, tag=True):
-    """A `FlowlogError` on its way from the process."""
+    """A reply that carries a `FlowlogError` from the child process to its parent."""
 
     code: str
     message: str

@@ -194,7 +194,7 @@ class Session:
 
 
 class Query:
-    """A statement, which may be run several times. Its topics end where they did at first."""
+    """A statement, which may be run several times. Each run reads its topics up to the same end offsets."""
 
     def __init__(self, session: Session, text: str, catalog: Catalog, watch: Watch) -> None:
         self.catalog, self.watch = catalog, watch

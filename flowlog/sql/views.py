@@ -27,7 +27,7 @@ _OWN_VIEW: Final = (
 
 
 class Views:
-    """A view for each source, which reads only what the statement needs."""
+    """The DuckDB views of one statement's topics and tables. Each reads only what the statement needs."""
 
     def __init__(self, connection: Any, sources: Mapping[Place, Source]) -> None:
         self.failure: BaseException | None = None
@@ -151,7 +151,10 @@ def _column(field: Any) -> str:
 
 
 class _Stream:
-    """Arrow's stream protocol. DuckDB opens a stream for each use of a table."""
+    """Hands a table's batches to DuckDB through Arrow's stream protocol.
+
+    DuckDB opens a stream for each use of a table.
+    """
 
     def __init__(self, schema: Any, start: Callable[[], Any]) -> None:
         self._schema, self._start = schema, start

@@ -10,7 +10,10 @@ from flowlog.errors import ConfigError
 
 @dataclass(frozen=True, slots=True)
 class Dlq:
-    """Write the record to a dead-letter topic and go on; None: `<app>-dlq`."""
+    """The policy that writes a failed record to a dead-letter topic and goes on.
+
+    A `topic` of None means `<app>-dlq`.
+    """
 
     topic: str | None = None
 

@@ -67,7 +67,7 @@ class ResultWarning(msgspec.Struct, frozen=True, tag=True):
 
 
 class ResultFailure(msgspec.Struct, frozen=True, tag=True):
-    """A `PgError` on its way from the child."""
+    """A reply that carries a statement's error (`PgError`) from the child to the server."""
 
     state: SqlState
     message: str

@@ -269,8 +269,9 @@ def aggregation_of(given: object) -> Aggregation[Any]:
 
 @dataclass(frozen=True, slots=True)
 class Aggregation(Generic[R]):
-    """The result of `fl.agg`; `for_values` compiles it for a value type.
+    """The named aggregates that `fl.agg` returns. `for_values` compiles them for a value type.
 
+    R is the type of the result.
     is_single: its result is the value of its only column.
     """
 

@@ -137,7 +137,10 @@ class Aggregated:
 
 @dataclass(frozen=True, slots=True)
 class LastRows(Aggregated):
-    """SQL's ROWS frame. With `every`, only full frames have a result, one in so many."""
+    """The step that aggregates a key's last `size` records, like SQL's ROWS frame.
+
+    With `every`, only full frames have a result, one in so many.
+    """
 
     size: int
     every: int | None = None
@@ -155,7 +158,10 @@ class LastRows(Aggregated):
 
 @dataclass(frozen=True, slots=True)
 class AllRows(Aggregated):
-    """All of a key's records so far. With a `size`, it gives one result for so many and starts again."""
+    """The step that aggregates all of a key's records so far.
+
+    With a `size`, it gives one result for so many and starts again.
+    """
 
     size: int | None = None
 
@@ -192,7 +198,10 @@ def with_peers(records: Iterable[Any]) -> list[Any]:
 
 @dataclass(frozen=True, slots=True)
 class Range(Aggregated):
-    """SQL's RANGE frame: the records from `length_ms` before a record's time up to that time."""
+    """The step that aggregates a span of time, like SQL's RANGE frame.
+
+    It takes the records from `length_ms` before a record's time up to that time.
+    """
 
     length_ms: int | None
 

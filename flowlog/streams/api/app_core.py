@@ -77,7 +77,7 @@ Processing = Literal["exactly_once", "at_least_once"]
 
 
 class AppCore:
-    """An app's settings, topics and graph. `DeclaredApp` adds the ways to declare steps."""
+    """The base class that holds an app's settings, topics and graph. Its subclasses declare the steps."""
 
     def __init__(
         self,

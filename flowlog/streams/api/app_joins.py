@@ -26,7 +26,7 @@ W = TypeVar("W")
 
 
 class JoinMethods(AppCore):
-    """The part of `DeclaredApp` that declares joins."""
+    """The base class that gives `fl.App` its `join` method."""
 
     # A table is also a stream, so order matters: the first matching overload wins.
     @overload

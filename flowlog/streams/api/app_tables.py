@@ -36,7 +36,7 @@ S = TypeVar("S")
 
 
 class TableMethods(AppCore):
-    """The part of `DeclaredApp` that declares tables and aggregates."""
+    """The base class that gives `fl.App` its methods for declaring tables and aggregates."""
 
     @overload
     def table(self, source: str) -> TopicTable[Any, Any]: ...

@@ -350,7 +350,10 @@ class TableOptions:
 
 
 class TableDecoratorBase(Generic[V]):
-    """What `app.table` returns with options. It adds nothing to the app until it gets a function."""
+    """The base of the decorators that `app.table` returns when it is given options.
+
+    It adds nothing to the app until it gets a function.
+    """
 
     def __init__(self, app: AppCore, source: StreamLike[Any, V], options: TableOptions) -> None:
         self._app = app

@@ -376,7 +376,10 @@ def states_of(aggregate: Node) -> StoreNode:
 
 
 class _StatesNode(KeyedFoldNode):
-    """The table of an aggregate's states. Like its aggregate, it takes a rebuild and no migration."""
+    """The graph node for the table of an aggregate's states.
+
+    Like its aggregate, it can be rebuilt but not migrated.
+    """
 
     can_migrate = False
 

@@ -40,7 +40,10 @@ T = TypeVar("T")
 
 
 class Indexable(Generic[K, V, R]):
-    """A table or an aggregate. Its values are of type V, and queries give them as R."""
+    """The base class that gives tables and aggregates the methods `index` and `top`.
+
+    Their values are of type V, and queries give them as R.
+    """
 
     _app: AppCore
 
@@ -133,7 +136,7 @@ def _name_of(by: Sequence[IndexedBy]) -> str:
 
 
 class _DeclaredIndex(Generic[K, R]):
-    """What `Index` and `Ranking` share: a table's index, and the way to query it."""
+    """The base of `Index` and `Ranking`: a table's index, whose queries give keys K and values R."""
 
     def __init__(self, app: AppCore, node: StoreNode, index: TableIndex) -> None:
         self._app, self._node, self._index = app, node, index

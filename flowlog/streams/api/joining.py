@@ -245,7 +245,10 @@ def _why_no_versions(table: StoreNode) -> str:
 
 
 class JoinDecorator(Generic[K, A, B]):
-    """The decorator of `@app.join(stream, table)` and `@app.join(stream, stream, within=...)`."""
+    """The decorator of `@app.join(stream, table)` and `@app.join(stream, stream, within=...)`.
+
+    K is the type of the keys. A and B are those of the left and right values that the function gets.
+    """
 
     def __init__(
         self,
@@ -382,7 +385,10 @@ class JoinDecorator(Generic[K, A, B]):
 
 
 class TableJoinDecorator(Generic[K, A, B]):
-    """The decorator of `@app.join(table, table)`, by key or by a foreign key."""
+    """The decorator of `@app.join(table, table)`, by key or by a foreign key.
+
+    K is the type of the keys. A and B are those of the left and right values that the function gets.
+    """
 
     def __init__(
         self, app: AppCore, left: Table[K, Any], right: Table[K, Any], options: JoinOptions

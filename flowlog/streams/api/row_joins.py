@@ -52,6 +52,7 @@ def _has_rows(side: object) -> bool:
 class RowJoinDecorator(Generic[K, P]):
     """The decorator of `@app.join(table.by(...), table.by(...))`.
 
+    K is the key type of the joined table, and P stands for the function's parameters.
     One side may be a table, by its own keys.
     """
 

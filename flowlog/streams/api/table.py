@@ -122,11 +122,17 @@ class _TableBase(StreamLike[K, V]):
 
 
 class KeyedRows(Generic[K2, K, V]):
-    """What a join of tables takes: rows with keys of type K, to be matched by keys of type K2."""
+    """The base class for either side of a join of tables.
+
+    Its rows have keys of type K and values of type V, and are matched by keys of type K2.
+    """
 
 
 class GroupedRows(Stream[K2, V], KeyedRows[K2, K, V], Generic[K2, K, V]):
-    """The rows of a table under other keys, to be counted, folded or joined. Make them with `table.by`."""
+    """The rows of a table under other keys, to be counted, folded or joined. Make them with `table.by`.
+
+    K2 is the type of the new keys, and K that of the table's own.
+    """
 
 
 class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):

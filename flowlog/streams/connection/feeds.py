@@ -69,7 +69,7 @@ class Source(Protocol):
 
 
 class Pipe:
-    """Chunks on their way from a follower's thread to one reader."""
+    """A bounded queue that passes chunks from the consumer thread to one feed's reader."""
 
     def __init__(self, connection: Connection, source: Source) -> None:
         self._connection = connection
@@ -188,7 +188,7 @@ class Pipe:
 
 
 class _Items(Generic[T]):
-    """The buffering and decoding that `Feed` and `BlockingFeed` share."""
+    """The base of `Feed` and `BlockingFeed`, which buffers items and decodes them to type T."""
 
     def __init__(self, connection: Connection, source: Source, decode: Callable[[Any], T]) -> None:
         self._pipe = Pipe(connection, source)
@@ -247,7 +247,7 @@ class Feed(_Items[T], AsyncIterator[T]):
 
 
 class BlockingFeed(_Items[T], Iterator[T]):
-    """Like `Feed`, for `for` and `with`."""
+    """A blocking iterator of records or changes: like `Feed`, but for `for` and `with`."""
 
     def __init__(
         self,

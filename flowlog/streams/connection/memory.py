@@ -28,7 +28,7 @@ LOOK_S: Final = 0.005
 
 
 class Driver(Protocol):
-    """What the connection needs of `TopologyTestDriver`."""
+    """The interface to the test driver, which runs the app and keeps its topics in memory."""
 
     @property
     def now_ms(self) -> int: ...
@@ -52,7 +52,7 @@ class Driver(Protocol):
 
 
 class MemoryConnection(Connection):
-    """A `Connection` to the topics of a test driver."""
+    """Sends records to a test driver's in-memory topics, and reads them."""
 
     is_test = True
 
@@ -136,7 +136,7 @@ class MemoryConnection(Connection):
 
 
 class _MemoryCursor:
-    """A `Cursor` on the topics of a test driver."""
+    """A consumer of a test driver's in-memory topics."""
 
     def __init__(self, driver: Driver, changed: threading.Condition, offsets: Offsets) -> None:
         self._driver = driver

@@ -39,7 +39,7 @@ from .repeats import Repeats
 
 
 class TopicRecords:
-    """The `Source` of `Topic.subscribe`: a topic's records from a chosen start."""
+    """Selects and decodes a topic's records for `Topic.subscribe`, from a chosen start."""
 
     behind_max_ms = inf
     is_made_by_worker = is_all_news = False
@@ -85,7 +85,10 @@ class TopicRecords:
 
 
 class Change(NamedTuple):
-    """A row as readers see it; `value` is None for a delete, `window` for a table without any."""
+    """An update of a table's row, as readers see it.
+
+    `value` is None for a delete, and `window` for a table without windows.
+    """
 
     key: bytes
     value: bytes | None
@@ -94,7 +97,10 @@ class Change(NamedTuple):
 
 
 class TableChanges:
-    """The `Source` of `Table.changes`. With a snapshot, the first chunk has all rows and no deletes."""
+    """Turns a changelog's records into the changes that `Table.changes` yields.
+
+    With a snapshot, the first chunk has all rows and no deletes.
+    """
 
     behind_max_ms: float = STALE_AFTER_MS
     is_made_by_worker = True

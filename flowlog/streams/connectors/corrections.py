@@ -36,7 +36,10 @@ def missing_names(changes: Iterable[SourceChange]) -> list[str]:
 
 @runtime_checkable
 class CorrectedSource(Protocol):
-    """A source that heeds `SourceRun.defers` and `SourceRun.table`."""
+    """A file source that can list how its files differ from what it has read.
+
+    It heeds `SourceRun.defers` and `SourceRun.table`.
+    """
 
     def changes(self, run: SourceRun) -> Sequence[SourceChange]:
         """The changes that `read` would find now. It does not wait for files to settle."""

@@ -378,7 +378,10 @@ class Diagnosis:
 
 @runtime_checkable
 class DiagnosedConnector(Protocol[Run_contra]):
-    """A source or sink that `flowlog doctor` can check."""
+    """A source or sink that `flowlog doctor` can check.
+
+    The type parameter is `SourceRun` or `SinkRun`.
+    """
 
     def diagnose(self, run: Run_contra) -> Iterable[Diagnosis]:
         """Check the connection, the rights and the columns. An exception counts as a failed check.
@@ -402,7 +405,10 @@ class OutsideResource:
 
 @runtime_checkable
 class RemovableConnector(Protocol[Run_contra]):
-    """A source or sink that `flowlog source remove` or `flowlog sink remove` can clean up after."""
+    """A source or sink that `flowlog source remove` or `flowlog sink remove` can clean up after.
+
+    The type parameter is `SourceRun` or `SinkRun`.
+    """
 
     def resources(self, run: Run_contra) -> Sequence[OutsideResource]:
         """List what exists now, in the order in which to remove it. Change nothing."""

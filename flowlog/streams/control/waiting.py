@@ -41,7 +41,10 @@ def wait_for_workers(
 
 
 class Patience:
-    """A time limit on a connector's progress. Once it has passed, `pause` raises TIMED_OUT."""
+    """A timeout for a command's wait on a connector, which restarts whenever that makes progress.
+
+    Once it has passed, `pause` raises TIMED_OUT.
+    """
 
     def __init__(self, clock: Clock, connector: DeclaredConnector, question: str) -> None:
         self._clock, self._connector, self._question = clock, connector, question

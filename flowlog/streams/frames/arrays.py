@@ -119,7 +119,7 @@ class _MapCodec(ArrayCodec):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecordCodec(ArrayCodec):
-    """Converts records to Arrow's structs. `parts` has a codec for each field."""
+    """Converts objects with named fields to Arrow's structs. `parts` has a codec for each field."""
 
     record: DataType
     parts: Sequence[ArrayCodec]

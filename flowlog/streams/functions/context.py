@@ -31,7 +31,7 @@ Returns the function that removes it again."""
 
 
 class StepTimers(Protocol):
-    """What a `Ctx` needs to set timers; see `operators.steps.timers.Timers`."""
+    """The interface through which a `Ctx` sets its step's timers; see `operators.steps.timers.Timers`."""
 
     def now_ms(self, name: str, timestamp_ms: int) -> int: ...
 
@@ -39,7 +39,7 @@ class StepTimers(Protocol):
 
 
 class TakesCommands(Protocol):
-    """What `ctx.execute` needs of an `Aggregate`."""
+    """An event-sourced `app.aggregate`, as the recipient of the commands that `ctx.execute` sends."""
 
     def _command_record(
         self, id: str | None, expected_version: int | None

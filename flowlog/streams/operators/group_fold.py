@@ -59,8 +59,9 @@ class GroupInput:
 
 @dataclass(frozen=True, slots=True)
 class GroupFold:
-    """A fold of whole groups. It gives the same state as folding the records one by one.
+    """A reducer (fold) that adds a whole group of records to a state in one call.
 
+    It gives the same state as folding the records one by one.
     can_combine: states of its groups merge exactly, and no merge can fail; see `blocks`.
     """
 

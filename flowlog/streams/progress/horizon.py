@@ -21,7 +21,10 @@ LEADER_WAIT_MS: Final = 90_000
 
 @dataclass(frozen=True, slots=True)
 class TimeRules:
-    """The options `wait`, `max_ahead`, `future_start` and `leader_wait` of an app. None is the default."""
+    """An app's event-time options: `wait`, `max_ahead`, `future_start` and `leader_wait`.
+
+    None is the default.
+    """
 
     wait_ms: int | None = None
     max_ahead_ms: int | None = None

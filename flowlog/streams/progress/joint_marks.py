@@ -19,7 +19,10 @@ SPREAD_MS: Final = 5_000
 
 
 class Report(NamedTuple):
-    """One writer's mark. `note_understated` is called with the topic if readers hear less than this."""
+    """One task's watermark, before it is combined with those of the other writers.
+
+    `note_understated` is called with the topic if readers hear less than this.
+    """
 
     processed_ms: int
     time_ms: int

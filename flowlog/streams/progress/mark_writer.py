@@ -17,7 +17,7 @@ from .upstream import Upstream
 
 
 class Outbox(Protocol):
-    """The part of a task's `Outputs` that marks are written to."""
+    """The interface to a task's buffer of outgoing records, to which marks are added."""
 
     def add_to(self, topic: str, partition: int, rows: Sequence[Any]) -> None: ...
 

@@ -38,7 +38,7 @@ def unpack_done(done: str, offset: int) -> dict[int, int]:
 
 
 class MergedInput(InputTopic):
-    """One partition of a repartition topic that a task reads in timestamp order."""
+    """The input buffer for one partition of a repartition topic that a task reads in timestamp order."""
 
     __slots__ = (
         "_arrival_s",

@@ -24,7 +24,7 @@ class TaskName(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Backdating:
-    """How far a repartition topic is behind the app's input, if windows are dated by their starts.
+    """A repartition topic's event-time lag behind the app's input, if windows are dated by their starts.
 
     records_ms: its records are at most so much earlier than the input that causes them.
     marks_ms: its marks are at least so far behind that input.
@@ -133,7 +133,7 @@ class Plan:
 
 
 class Saved(Protocol):
-    """What a commit keeps of a task's progress; see `TaskPosition`."""
+    """The event-time state that a task has stored with its last commit; see `TaskPosition`."""
 
     def settled_offset(self, topic: str, committed_offset: int) -> int: ...
 

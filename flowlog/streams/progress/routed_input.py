@@ -77,7 +77,7 @@ class RoutedMessage:
 
 
 class RoutedInput(MergedInput):
-    """One partition of a routed topic.
+    """The input buffer for one partition of a routed topic.
 
     Of records with the same time, those of the input's lower partition go first. When a topic grows to
     a multiple of its partitions, a key can only move to a higher one.

@@ -15,7 +15,10 @@ Row = tuple[Any, int, int, Any]
 
 
 class SortedRows:
-    """Rows by time and offset. New ones stay at the end, as they were added, until `merge`."""
+    """A buffer of records, sorted by time and offset.
+
+    New ones stay at the end, as they were added, until `merge`.
+    """
 
     def __init__(self) -> None:
         self._rows: list[Row] = []

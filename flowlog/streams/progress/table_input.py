@@ -36,7 +36,7 @@ _OUT_OF_ORDER: Final = (
 
 
 class TableInput(InputTopic):
-    """One partition of a table's topic, beside a stream."""
+    """The input buffer for one partition of a table's topic, in a task that joins a stream with it."""
 
     __slots__ = ("_backlog_end", "_passed_ms")
 
@@ -76,7 +76,7 @@ class TableInput(InputTopic):
 
 
 class FoldedInput(InputTopic):
-    """One partition of a stream that is folded into a joined table."""
+    """The input buffer for one partition of a stream that is aggregated (folded) into a joined table."""
 
     __slots__ = ("_passed_ms",)
 

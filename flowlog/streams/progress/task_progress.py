@@ -35,7 +35,7 @@ DELAY_STEP_MS: Final = 250
 
 
 class Steps(Protocol):
-    """The part of a task's `Pipeline` that its progress reads and moves."""
+    """The interface to a task's processing steps, to set their time and ask what they hold back."""
 
     stream_time_ms: int
     wall_clock: Callable[[], int]

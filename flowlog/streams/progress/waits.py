@@ -72,7 +72,7 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class TimeLag:
-    """What has kept a task's stream time behind its other input since a monotonic time.
+    """A lag of a task's stream time behind its other input: the cause, and its start in monotonic time.
 
     behind_ms: by how much; None if that input has had no record yet.
     """
@@ -84,8 +84,9 @@ class TimeLag:
 
 @dataclass(frozen=True, slots=True)
 class Silence:
-    """Partitions that had no record for so long; inf if that began before the task started.
+    """A period in which some partitions had no records.
 
+    duration_s: inf if it began before the task started.
     time_ms: the stream time when they had records again.
     """
 

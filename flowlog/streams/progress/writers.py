@@ -37,7 +37,7 @@ _HOLDING_CODE: Final = 128
 
 
 class Writer(Struct, eq=False, gc=False):
-    """One upstream task, or several of which the same is known.
+    """The event time and state of one upstream task, or of several for which they are the same.
 
     members: a bit for each.
     time_ms: its greatest stream time; at least that after a joint mark.

@@ -19,7 +19,7 @@ from .owners import Owners
 
 
 class QueryClient:
-    """A stand-in for a worker without tasks or stores, so `RoutedTables` sends all queries to others."""
+    """Stands in for a worker in query routing. It has no tasks or stores, so every query is forwarded."""
 
     own_address = ""
 

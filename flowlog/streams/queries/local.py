@@ -39,7 +39,7 @@ WAIT_S: Final = 5.0
 
 
 class QueriedTask(Protocol):
-    """What a query reads of a task, as of its last commit."""
+    """The interface through which a query reads a task's stores and offsets, as of its last commit."""
 
     sub_topology: SubTopology
     stores: dict[str, Store]

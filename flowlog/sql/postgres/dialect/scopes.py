@@ -28,7 +28,7 @@ class Rows(NamedTuple):
 
 @dataclass(slots=True)
 class Scope:
-    """The names of one SELECT.
+    """The tables, columns and windows that one SELECT can refer to by name.
 
     tables: the columns of each item in FROM.
     columns: those that * gives. A join with USING has merged some.

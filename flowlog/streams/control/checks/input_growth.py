@@ -39,7 +39,7 @@ SEARCHED_KEYS: Final = 200_000
 
 @dataclass(frozen=True, slots=True)
 class InputGrowth:
-    """A topic has gained partitions since its oldest records.
+    """The finding that a topic has gained partitions since its oldest records were written.
 
     `may_lack_deletes`: compaction may have removed the delete of a row in an old partition.
     """

@@ -38,7 +38,7 @@ log: Final = logging.getLogger("flowlog.streams.start")
 
 @dataclass(slots=True)
 class ChangelogEnd:
-    """What a partition of a changelog knows of its task.
+    """A task's input offsets and event time, as recovered from one partition of a changelog.
 
     inputs: as of the table's last change; empty in format 1.
     time_ms: the latest timestamp of its rows.

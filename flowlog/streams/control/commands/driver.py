@@ -14,6 +14,7 @@ R = TypeVar("R")
 class PlannedCommand(Generic[P, R]):
     """A command that has surveyed the cluster and made its plan. Nothing has changed yet.
 
+    P is the type of the plan, and R that of the result of applying it.
     apply: makes the changes, and waits for the workers if they have a part in them.
     plan_again: for a plan that may be out of date once the user has answered.
     """

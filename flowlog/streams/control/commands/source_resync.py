@@ -31,7 +31,7 @@ RESYNC_POSITION: Final = RUNTIME_POSITION + "resync"
 
 
 class SnapshotProgress(msgspec.Struct, frozen=True):
-    """Stored at `RESYNC_POSITION`: the last request that the source has begun.
+    """The progress of the last resync request that a source has begun. It is stored at `RESYNC_POSITION`.
 
     starts: by partition, where its snapshot begins; None once the vanished keys are deleted.
     mark: the value of a header in the snapshot's records. count: how many of those are committed.

@@ -60,8 +60,9 @@ class SinkReplay(SinkMoved, frozen=True, kw_only=True):
 
 
 class RowsInDoubt(ConnectorEvent, frozen=True):
-    """A stream's target may have the rows from `start` to `end`, even if they have open letters.
+    """Records that a stream's sink may have written the rows from `start` to `end` to its target.
 
+    That holds even for rows whose dead letters still await a replay.
     generation: the target's at that time.
     """
 

@@ -13,7 +13,7 @@ from flowlog.streams.errors import StateError
 
 @dataclass(frozen=True, slots=True)
 class ChangeFinding:
-    """A reason why results would differ from those of a fresh start.
+    """One result of a check: a reason why the app's results would differ from those of a fresh start.
 
     subject: the name of the store or sink; "" for the whole app.
     code: of the error with which a worker refuses to start; "" if the worker only warns.

@@ -57,7 +57,7 @@ class SinkPartition:
 
 @dataclass(frozen=True, slots=True)
 class SinkStart:
-    """The commit that a partition goes on from.
+    """The decision where a sink resumes in one partition, or why it must not.
 
     problem: why it must not go on; "" if it may. The offset is then the nearest possible one.
     is_fork: the problem is that the target has records which the cluster has lost.

@@ -69,7 +69,7 @@ CLOCK_ROWS_LAYOUT: Final = StoreLayout(
 
 
 class _Note(NamedTuple):
-    """What is stored beside a row.
+    """The state stored beside a row: what was emitted for it, and when to compute it again.
 
     shown: what was emitted for it: None if nothing, and empty if the row itself.
     since_ms: the time for which that was computed; None if it is the same for any earlier time.
@@ -106,8 +106,9 @@ class _Readings(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ClockRules:
-    """Functions of a row and a time in ms. Only `shown` may raise.
+    """The functions that say what a view emits for a row at a given time, and when that changes.
 
+    They take a row and a time in ms. Only `shown` may raise.
     shown: the row to emit at that time; None for none.
     next_ms: a later time, before which `shown` stays the same; None if it always does.
     stays: whether `shown` is surely the same from that time to a later one.

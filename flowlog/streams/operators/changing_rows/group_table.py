@@ -51,7 +51,10 @@ class SortedColumn:
 
 @dataclass(slots=True)
 class _Group:
-    """A group during one batch. Its list "#" is written once, at the end."""
+    """The state and row count of one GROUP BY key during a batch.
+
+    Its list "#" is written once, at the end.
+    """
 
     entry: Entry
     size: int
@@ -62,7 +65,7 @@ class _Group:
 
 
 class GroupTable(KeyedStates):
-    """One partition of a fold that adds and subtracts rows. It takes `RowChange`s."""
+    """The GROUP BY operator of one partition. It takes additions and retractions of rows (`RowChange`s)."""
 
     def __init__(
         self,

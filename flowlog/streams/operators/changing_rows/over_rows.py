@@ -52,7 +52,7 @@ OVER_LAYOUT: Final = StoreLayout(
 
 
 class _Note(NamedTuple):
-    """What is stored beside a row.
+    """The data stored beside a row: the states of its window functions, and the values last emitted.
 
     order_size: how many bytes of its name are sort values.
     values: those that were emitted for it; None if it is not shown.
@@ -123,7 +123,10 @@ class OverRules:
 
 
 class OverRows(SortedRows):
-    """One partition of an OVER step. It emits pairs: a row, and the values of all functions."""
+    """The operator of an OVER step, for one topic partition.
+
+    It emits pairs: a row, and the values of all functions.
+    """
 
     def __init__(
         self,

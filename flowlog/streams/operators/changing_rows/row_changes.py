@@ -128,7 +128,10 @@ NO_ROW: Final[Copies] = None, 0
 
 
 class NetChanges:
-    """Gathers what a step emits. Only an identity's first and last state count."""
+    """A buffer that reduces a step's row changes to their net effect.
+
+    Only an identity's first and last state count.
+    """
 
     def __init__(self) -> None:
         self._states: dict[bytes, tuple[bytes, Copies, Copies, int]] = {}

@@ -36,7 +36,7 @@ class TopRules:
 
 
 class TopRows(SortedRows):
-    """One partition of a top N."""
+    """The operator that keeps the top N rows of each key in one topic partition."""
 
     def __init__(
         self,

@@ -46,7 +46,7 @@ class Failure(msgspec.Struct, array_like=True, frozen=True):
 
 @dataclass(slots=True)
 class _Age:
-    """The commits in which an identity began to fail, and in which its present row did."""
+    """The age of a failure: the commits in which its identity began to fail, and its present row did."""
 
     first: int = 1
     last: int = 1

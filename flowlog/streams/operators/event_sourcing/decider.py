@@ -155,7 +155,10 @@ _decode_outcome: Final = msgspec.msgpack.Decoder(_Outcome).decode
 
 
 class EventMessage:
-    """An event as later steps see it: `ctx.headers`, dead letters and late records show the event."""
+    """A wrapper of a Kafka message that replaces its value and headers with those of an event.
+
+    So in later steps, `ctx.headers`, dead letters and late records show the event.
+    """
 
     __slots__ = ("_headers", "_source", "_value")
 

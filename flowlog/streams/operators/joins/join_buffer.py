@@ -62,7 +62,7 @@ _decode_pack: Final = msgspec.msgpack.Decoder(list[Buffered]).decode
 
 
 class _Packs:
-    """The `Packing` of a join's packs, by which a repartition or an erasure splits them by key."""
+    """Lists and filters the keys in a join's stored pack, to repartition the store or to erase a key."""
 
     def owners(self, value: bytes) -> set[bytes]:
         return set(map(_KEY, _decode_pack(value)))

@@ -62,7 +62,7 @@ def _key_in(row_key: bytes) -> bytes:
 
 
 class _Packs:
-    """The `Packing` of a sorter's packs, by which a repartition or an erasure splits them by key."""
+    """Lists and filters the keys in a sorter's stored pack, to repartition the store or to erase a key."""
 
     def owners(self, value: bytes) -> set[bytes]:
         return {_key_in(row_key) for row_key, _ in _decode_pack(value)}

@@ -21,13 +21,16 @@ from .timers import StreamTimers, WallClockTimers
 
 
 class StateCell(Protocol):
-    """Where the function finds the state of the current key, and leaves the new one."""
+    """The holder in which the function finds the current key's state, and leaves the new one."""
 
     value: Any
 
 
 class _StepAsFold:
-    """A step's function in the form that a `StateGuard` can fold ahead."""
+    """Adapts a stateful function to a reducer (fold), from a state and a value to the next state.
+
+    So `StateGuard`, which rolls back failed calls, can run a batch before it encodes the states.
+    """
 
     def __init__(self, call: Callable[[Any], Sequence[Any]], state: StateCell) -> None:
         self._call = call

@@ -149,7 +149,10 @@ W = TypeVar("W", bound=Hashable)
 
 
 class Waiting(Generic[W]):
-    """Suppressed windows, each with the stream time of its first change not yet emitted."""
+    """A queue of suppressed windows, each with the stream time of its first change not yet emitted.
+
+    W is the type that identifies a window.
+    """
 
     def __init__(self, wait_ms: int) -> None:
         self._wait_ms = wait_ms

@@ -22,7 +22,7 @@ from .call_pool import CallPool
 
 @dataclass(slots=True, kw_only=True)
 class StateItem(Item):
-    """A record or a timer, with the encoded state of its key."""
+    """The input of one call: a record or a timer, with the encoded state of its key."""
 
     state: bytes | None
     timer: DueTimer | None

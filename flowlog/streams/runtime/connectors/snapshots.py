@@ -105,7 +105,7 @@ class _FirstRows:
 
 
 class _Uses:
-    """Which sources fill tables, and which have the records that are joined with them."""
+    """Finds which of an app's sources fill tables, and which have the records that are joined with them."""
 
     def __init__(self, topology: Topology) -> None:
         roots = [source.node for part in topology.sub_topologies for source in part.sources]

@@ -25,7 +25,7 @@ _BY_TIME: Final = "; only records with a later timestamp count as new"
 
 
 class ForgetStep(NamedTuple):
-    """What happens to a table or a sink, or where bytes remain and until when."""
+    """A line of the plan: what happens to a table or a sink, or where bytes remain and until when."""
 
     action: Literal["erase", "follow", "skip", "keep", "remains"]
     kind: str
