@@ -63,7 +63,7 @@ START_MS = 1_767_225_600_000  # 2026-01-01T00:00:00Z
 
 
 class _KeyedTable(Protocol[K, V]):
-    """A table whose rows in this process can be read by key."""
+    """A table with keys `K` and values `V`, whose rows in this process can be read by key."""
 
     @property
     def local(self) -> LocalView[K, V]: ...

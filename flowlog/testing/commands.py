@@ -79,7 +79,7 @@ class SimulatedCommand:
 
 
 class _Waiting:
-    """An `Admin` whose requests take time, and its clock."""
+    """A proxy for an admin client that makes each request take simulated time. It is also its own clock."""
 
     def __init__(self, admin: Admin, sleep: Callable[[float], None]) -> None:
         self.settings, self.clock, self._admin = admin.settings, self, admin

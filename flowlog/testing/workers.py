@@ -69,7 +69,7 @@ class NotSettledError(AssertionError):
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """What a simulation may do besides starting and freezing workers.
+    """The kinds of fault that a simulation may inject, besides starting and freezing workers.
 
     ends_workers: they stop.
     loses_work: they die with work or freeze until the group drops them, and commits are refused.
@@ -85,7 +85,7 @@ class Faults:
 
 @dataclass(slots=True, eq=False)
 class _Slot:
-    """A machine, with or without a running worker."""
+    """A simulated machine with its disk, with or without a running worker."""
 
     name: str
     app: RunnableApp
@@ -571,7 +571,7 @@ class _AnyWorkersTables(LocalTables):
 
 
 class _AllWorkers:
-    """A `TaskHost` that has the tasks of all workers."""
+    """Presents the tasks of all simulated workers to queries, as if one process ran them."""
 
     def __init__(self, simulation: WorkerSimulation) -> None:
         self._simulation = simulation

@@ -72,7 +72,10 @@ class OverCall:
 
 @dataclass(frozen=True, eq=False)
 class TableOver(Unary):
-    """Each row with the values of functions of its sorted partition. Any new row may change the others."""
+    """A plan node that adds window function values to each row, from its sorted `PARTITION BY` group.
+
+    Any new row may change the others.
+    """
 
     partition: tuple[Expr, ...]
     order: tuple[SortKey, ...]

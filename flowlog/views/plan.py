@@ -29,7 +29,9 @@ ONE_KEY: Final = ((constant(True), constant(True)),)
 
 @dataclass(frozen=True, eq=False)
 class Plan:
-    """A relation. The defaults suit a node that passes on some of the rows of its one input.
+    """The base class of plan nodes, each of which is a relation.
+
+    The defaults suit a node that passes on some of the rows of its one input.
 
     origin: the node of SQLGlot that a refusal points at.
     """
@@ -121,7 +123,7 @@ class Unary(Plan):
 
 @dataclass(frozen=True, eq=False)
 class Scan(Plan):
-    """Some columns of a topic, a table or a step. Their `table` is the label."""
+    """A leaf node that reads some columns of a topic, a table or a step. Their `table` is the label."""
 
     source: Source
     label: str
@@ -174,7 +176,7 @@ class Scan(Plan):
 
 @dataclass(frozen=True, eq=False)
 class Values(Plan):
-    """Constant rows. The rewrites replace it."""
+    """A leaf node of constant rows, as for `VALUES`. The planner's rewrites replace it."""
 
     results: tuple[Column, ...]
     rows: tuple[tuple[Expr, ...], ...]
@@ -273,7 +275,7 @@ class Shared(Mapped):
 
 @dataclass(frozen=True, eq=False)
 class Aggregate(Unary):
-    """A row for each group. Without `groups`, its one row stays when the input becomes empty."""
+    """A `GROUP BY`, with a row per group. Without `groups`, its one row stays when the input is empty."""
 
     groups: tuple[Output, ...]
     aggregates: tuple[Output, ...] = ()
@@ -388,7 +390,7 @@ class Join(Plan):
 
 @dataclass(frozen=True, eq=False)
 class Union(Plan):
-    """All rows of its branches. `picks` has, for each branch, the values of the columns."""
+    """A `UNION ALL` of its branches. `picks` has, for each branch, the values of the columns."""
 
     branches: tuple[Plan, ...]
     results: tuple[Column, ...]
@@ -474,7 +476,7 @@ class Top(Unary):
 
 @dataclass(frozen=True, eq=False)
 class Unnested(Unary):
-    """Each row once for each item of a list.
+    """An `UNNEST`: it repeats each row once for each item of a list.
 
     dropped: the columns of its input that it does not pass on, so that no item's row has the whole list.
     """

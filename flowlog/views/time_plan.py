@@ -59,7 +59,7 @@ class Repeated(Unary):
 
 @dataclass(frozen=True, slots=True)
 class Hops:
-    """Windows that begin with each bucket, and are `count` buckets long."""
+    """Tumbling or hopping windows: one begins with each time bucket, and is `count` buckets long."""
 
     bucket: Bucket
     count: int = 1
@@ -87,7 +87,9 @@ class Sessions:
 
 @dataclass(frozen=True, eq=False)
 class Windows(Unary):
-    """A row for each group and window, when that closes. Unless it is a session, its time is the start.
+    """A windowed aggregation: it emits a row for each group and window, when that closes.
+
+    Unless the window is a session, the row's time is its start.
 
     edges: the columns that are the window's start plus so many milliseconds.
     time: the column that is the start.
@@ -218,7 +220,10 @@ class Frame:
 
 @dataclass(frozen=True, eq=False)
 class Over(Unary):
-    """Each row with aggregates of its frame. For a lag, each output is a call `lag(value, default)`."""
+    """An `OVER` on a stream: it adds aggregates of its frame to each row.
+
+    For a lag, each output is a call `lag(value, default)`.
+    """
 
     partition: tuple[Expr, ...]
     order: tuple[SortKey, ...]

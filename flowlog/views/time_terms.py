@@ -28,7 +28,7 @@ class Value:
 
 @dataclass(frozen=True, slots=True)
 class Bucket:
-    """The start of the bucket that a column lies in. Its width is `size_ms`, or else `months`."""
+    """A term of a sum: the start of a column's time bucket, which is `size_ms` or else `months` wide."""
 
     column: Ref
     size_ms: int = 0

@@ -131,7 +131,7 @@ def caller_of(scope: Scope) -> Caller:
 
 
 class GatedRoute(Route):
-    """A route whose rule gets the parameters in its path."""
+    """An HTTP route that is guarded by an access rule, which gets the parameters in its path."""
 
     def __init__(
         self, path: str, endpoint: Any, rule: Rule, methods: Collection[str] | None = None

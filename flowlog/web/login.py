@@ -252,7 +252,7 @@ class Login:
 
 
 class _KnownTokens:
-    """The tokens of one key of `[http]`. Their file is read again once a second."""
+    """The access tokens that one setting in `[http]` names. Their file is read again once a second."""
 
     def __init__(self, read: Callable[[], list[str]], clock: Callable[[], float]) -> None:
         self._read, self._clock = read, clock

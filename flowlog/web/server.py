@@ -37,7 +37,10 @@ HEAD_BYTES_MAX: Final = 1 << 20
 
 
 class WebServer:
-    """Listens at once, and serves an ASGI app behind the guard and the login between `start` and `stop`."""
+    """An HTTP server for an ASGI app, with host checks and authentication.
+
+    It listens at once, and serves between `start` and `stop`.
+    """
 
     def __init__(
         self,

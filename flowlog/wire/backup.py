@@ -32,7 +32,7 @@ class CompletedBackup(msgspec.Struct, frozen=True):
 class Question(msgspec.Struct, frozen=True):
     """A backup's request to a broker.
 
-    Each question replaces the pause and the hold of the same backup; 0 ends them.
+    Each one replaces the same backup's earlier pauses of writes, compaction and retention; 0 ends them.
     """
 
     backup_id: UUID

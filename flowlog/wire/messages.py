@@ -117,7 +117,7 @@ def _class_field(field: FieldSchema, made: Mapping[str, type[Any]]) -> Any:
 
 
 class ClassesOf:
-    """The classes of one direction of a message, as attributes."""
+    """A namespace with the classes of one direction of a message, such as its request."""
 
     def __init__(self, name: str, direction: Direction) -> None:
         self._name = name

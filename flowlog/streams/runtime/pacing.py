@@ -96,7 +96,7 @@ class Pacing(ABC):
 
 
 class LivePacing(Pacing):
-    """Keeps results fresh on a trickle, and saves commits on a backlog."""
+    """A real worker's pacing: it keeps results fresh on light input, and commits less often on a backlog."""
 
     def __init__(
         self,
@@ -195,7 +195,7 @@ class LivePacing(Pacing):
 
 
 class LockstepPacing(Pacing):
-    """Each step processes all that it has polled, and commits. Time passes only in pauses.
+    """The pacing of `app.test()`: each step processes all it polled, and commits. Time passes only in pauses.
 
     Input is written only between steps, so no record is in flight; see docs/decisions/0050-ports.md.
     """

@@ -61,7 +61,7 @@ class _RemoteInput:
 
 
 class UpstreamWatch:
-    """Keeps the `WriterCommits` of each topic up to date. Used by the task thread only."""
+    """Tracks the recent commits of the tasks that write each topic. Used by the task thread only."""
 
     def __init__(self, links: Links, timing: Timing) -> None:
         self._links, self._timing = links, timing

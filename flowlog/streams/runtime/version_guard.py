@@ -146,7 +146,10 @@ class HeldBack:
 
 
 class VersionGuard:
-    """Enforces a version's role. Task thread only, except for `query_refusal_reason`."""
+    """Limits what a worker reads and writes, by whether its app version is live or being built.
+
+    Task thread only, except for `query_refusal_reason`.
+    """
 
     def __init__(self, transport: Transport, admin: Admin, topology: Topology) -> None:
         """Nothing connects yet."""
@@ -521,9 +524,7 @@ class VersionGuard:
 
 
 class _GuardedSender:
-    """A sender that drops rows for external topics and holds dead letters until the version is
-    live.
-    """
+    """A producer that drops rows for external topics and holds dead letters until the version is live."""
 
     def __init__(self, sender: Sender, topics: AppTopics, may_write: Callable[[str], bool]) -> None:
         self._sender = sender

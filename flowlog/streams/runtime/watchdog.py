@@ -72,7 +72,7 @@ class _Escape(BaseException):
 
 
 class Watchdog:
-    """Watches the thread that creates it."""
+    """Detects hanging calls and overlong batches in the thread that creates it."""
 
     def __init__(self, transport: Transport, links: Links, pulse: Pulse, runner: CallPool) -> None:
         """Start watching."""

@@ -31,7 +31,7 @@ DEPTH_MAX: Final = 4
 
 
 class Trait(IntFlag):
-    """What the native code may do with a value by itself."""
+    """Flags that tell the native codec how it may handle a value without msgspec."""
 
     TAKES_NONE = 1
     TAKES_BOOL = 2
@@ -61,7 +61,7 @@ _HOOKS: Final = ("__post_init__", "__getattr__", "__getattribute__", "__new__", 
 
 
 class _Part(NamedTuple):
-    """A value or a field, as `DataclassJson` takes it."""
+    """The description of a value or a field, from which the native codec is built."""
 
     name: str
     traits: int

@@ -123,7 +123,10 @@ def key_identity(value: Any, *, by_value: bool = False) -> Hashable:
 
 
 class _FieldCheck:
-    """Warns at the first key that a constructor would spell differently, and then watches for both."""
+    """A key encoder that warns at the first key whose bytes differ from a newly constructed equal key's.
+
+    From then on it watches for a key that comes in both forms.
+    """
 
     def __init__(self, key_type: Any, encode: Encode) -> None:
         self._name, self._encode = type_name(key_type), encode

@@ -53,7 +53,7 @@ class MemoryUse(NamedTuple):
 
 
 class StateMemory:
-    """The budget of one process. Only the task thread changes it."""
+    """The memory budget for all tables of one process. Only the task thread changes it."""
 
     def __init__(self, size: str = DEFAULT_MEMORY) -> None:
         """`size` as in "512MB" or "2GB".

@@ -111,7 +111,7 @@ def attach_indexes(store: Store, indexers: Mapping[str, RowIndexer]) -> None:
 
 
 class StoreIndexes:
-    """Builds and updates the indexes of one store, as its `IndexKeeper`.
+    """Builds and updates the secondary indexes of one store.
 
     Only the thread that writes the store uses it.
     """

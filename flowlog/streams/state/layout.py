@@ -18,7 +18,7 @@ from .store import Store, prefix_end
 
 @dataclass(frozen=True, slots=True)
 class KeyAfter:
-    """Reads a record's key that is all of a row's key after so many bytes."""
+    """A function that extracts the record's key from a store key, by skipping a prefix of `size_bytes`."""
 
     size_bytes: int
 

@@ -10,7 +10,7 @@ from .store import Change, IndexKeeper, StorePosition
 
 
 class MemoryStore:
-    """A dictionary that sorts its keys when it is scanned."""
+    """A state store in memory: a dictionary that sorts its keys when it is scanned."""
 
     def __init__(self) -> None:
         self.indexes: IndexKeeper | None = None

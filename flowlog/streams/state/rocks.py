@@ -34,7 +34,7 @@ class _Closed:
 
 
 class RocksStore:
-    """A `Store` on disk, in a RocksDB that other stores may share."""
+    """A state store on disk, in a RocksDB that other stores may share."""
 
     def __init__(
         self,

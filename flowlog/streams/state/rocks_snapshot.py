@@ -76,7 +76,7 @@ def _read_options() -> Any:
 
 
 class RocksSnapshot:
-    """The `StoreSnapshot` of a store in RocksDB.
+    """A read-only view of a store in RocksDB, as it was at one moment.
 
     The iterator keeps RocksDB open, so any thread may close the snapshot.
     """

@@ -48,7 +48,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreReader(Protocol):
-    """What a store and its snapshots have in common."""
+    """The read interface that a store and its snapshots have in common."""
 
     def get(self, key: bytes) -> bytes | None:
         """The value, or None."""

@@ -29,7 +29,7 @@ State = Literal["open", "waiting", "refused", "replayed", "dropped"]
 
 
 class SinkRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The record that a sink could not write, which these fields name together with a letter's origin.
+    """Identifies the record that a sink could not write, together with the origin in its dead letter.
 
     generation: of the last resync that made the sink read the record, or 0.
     """

@@ -49,7 +49,10 @@ class Erasure(msgspec.Struct, frozen=True, omit_defaults=True, tag="erase"):
 
 
 class ErasureCut(msgspec.Struct, frozen=True, tag="cut"):
-    """Ends the erasure of this number. Several workers may write one; the first counts."""
+    """The log entry that ends erasure `number`, with the offsets that divide old records from new ones.
+
+    Several workers may write one; the first counts.
+    """
 
     number: int
     at_ms: int

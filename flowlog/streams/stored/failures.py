@@ -28,7 +28,7 @@ DESTINATION: Final = PREFIX + "destination"
 
 
 class DeferredError(Exception):
-    """The record is an open dead letter, which a build leaves to its replay."""
+    """Marks a record that a rebuild skips: it has an unresolved dead letter, whose retry will process it."""
 
 
 def defer(records: Container[str], message: Any) -> None:

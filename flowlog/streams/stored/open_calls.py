@@ -28,7 +28,10 @@ StoredHeaders = list[tuple[str, Any]] | None
 
 
 class StoredRec(msgspec.Struct, array_like=True):
-    """An `fl.rec`. `key` is False if it sets none."""
+    """An encoded result of a step, with the key, time and headers that `fl.rec` may set.
+
+    `key` is False if it sets none.
+    """
 
     value: bytes | None
     key: bytes | bool | None
@@ -41,7 +44,7 @@ StoredResult = bytes | StoredRec | bool | None
 
 
 class StoredSend(msgspec.Struct, array_like=True):
-    """A record of `ctx.send`."""
+    """An encoded record that the user's function has sent to a topic with `ctx.send`."""
 
     topic: str
     partition: int | None
@@ -80,7 +83,9 @@ class StoredRecord(msgspec.Struct, array_like=True):
 
 
 class StoredCall(msgspec.Struct, array_like=True):
-    """One row of the topic. `record` is None if the task will read the message again.
+    """The stored state of one async call: its input record, its results and what it has sent.
+
+    It is one row of the topic. `record` is None if the task will read the message again.
 
     code: a checksum of the step's function. Other code makes the call for such a message again.
     """

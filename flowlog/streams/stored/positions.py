@@ -83,7 +83,7 @@ class RowCursor(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RowWalk(msgspec.Struct, frozen=True, array_like=True):
-    """A walk over a table's rows that a task owes; see `jobs.migration`.
+    """A task's unfinished scan of a table's rows, for a migration or a backfill; see `jobs.migration`.
 
     migration: the id of the first migration that the rows need; or else
     targets: the `target_name`s of the steps that get the rows.
@@ -96,7 +96,9 @@ class RowWalk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DueResults(msgspec.Struct, frozen=True, array_like=True):
-    """A step that owes results, or waits for those of an earlier step; see `jobs.due_results`.
+    """The progress of a step that emits a burst of results in chunks, or waits for an earlier step's burst.
+
+    See `jobs.due_results`.
 
     time_ms: the stream time up to which the step has emitted all its results.
     until_ms, count: it has also emitted so many of those that fall due at this time of its own.
@@ -185,7 +187,7 @@ class LayoutUse(IntEnum):
 
 
 class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A task's position besides its offsets.
+    """The metadata that a task commits with its offsets: its stream time, tables, owner and pending work.
 
     stream_time_ms: -1 before any record.
     seen_ms: the latest time of its inputs, while stream time waits for another of them.
@@ -326,7 +328,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class _Numbered(msgspec.Struct):
-    """The one field that every later format keeps."""
+    """Commit metadata of which only the format number is decoded, the one field that later formats keep."""
 
     format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
 

@@ -171,7 +171,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
 
 @dataclass(frozen=True, slots=True)
 class VersionRole:
-    """What a version may do.
+    """The permissions and read limits of one app version, as the version log gives them.
 
     is_live: it writes outputs and serves queries.
     followed: topics that it reads only as far as the live version has.

@@ -49,7 +49,10 @@ class Given(NamedTuple):
 
 
 class InputNames(NamedTuple):
-    """The variables with a step's `Given`. `yielded` is UNSET until a generator's first result."""
+    """The names of the generated code's variables that hold a step's input record.
+
+    `yielded` is UNSET until a generator's first result.
+    """
 
     key: str
     value: str | None

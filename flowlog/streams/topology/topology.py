@@ -72,7 +72,7 @@ PATTERN_PARTITIONS: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """A partition of a topic that matches a pattern."""
+    """A partition of a topic whose name matches a pattern that the app subscribes to."""
 
     topic: str
     topic_id: str

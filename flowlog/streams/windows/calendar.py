@@ -51,7 +51,7 @@ def time_zone(tz: str) -> ZoneInfo:
 
 
 class _CalendarBounds:
-    """The window of a timestamp. It remembers the last one, which most records are in."""
+    """Finds a timestamp's calendar window. It remembers the last one, which most records are in."""
 
     def __init__(self, unit: Unit, zone: ZoneInfo) -> None:
         self._unit = unit

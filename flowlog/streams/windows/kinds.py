@@ -30,7 +30,7 @@ DAY_MS: Final = 86_400_000
 
 @dataclass(frozen=True, slots=True)
 class TumblingWindow:
-    """Size, grace and retention of a table's windows, in milliseconds.
+    """Fixed-size windows that do not overlap: their size, grace and retention, in milliseconds.
 
     Retention is how long a window can be queried, counted in stream time from its start; never
     less than size + grace.
@@ -200,7 +200,7 @@ class CustomWindow:
 
 @dataclass(frozen=True, slots=True)
 class SlidingWindow:
-    """For each record the window that ends with it, and the one that begins just after it.
+    """Sliding windows: for each record the one that ends with it, and the one that begins just after it.
 
     `size_ms` is the greatest distance of two records in one window.
     """
@@ -221,7 +221,7 @@ class SlidingWindow:
 
 @dataclass(frozen=True, slots=True)
 class SessionWindow:
-    """A key's records with no gap of more than `gap_ms` between them."""
+    """Session windows: each holds a key's records with no gap of more than `gap_ms` between them."""
 
     gap_ms: int
     grace_ms: int = 0

@@ -153,7 +153,7 @@ class Panes:
 
 
 class MergedWindows:
-    """A `StoreReader` of the visible windows, in which the open ones are merged too.
+    """A read-only view of a store's visible windows, in which the open ones are merged from their panes.
 
     The store must not change meanwhile. Open windows are left out unless their keys are in the given range.
     """

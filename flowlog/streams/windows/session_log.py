@@ -36,7 +36,7 @@ _NO_END: Final = pack_start(-1)
 
 
 class SessionLog:
-    """Converts sessions between their store rows and their changelog records; a `LogForm`.
+    """Converts sessions between their store rows and their changelog records.
 
     A *name* is the key of the row that gives a session's end.
     """

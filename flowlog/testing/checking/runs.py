@@ -46,7 +46,7 @@ class _StillClock(VirtualClock):
 
 
 class _TestedApp:
-    """A `RunnableApp` with the time rules of a test, and several partitions."""
+    """Wraps the app under test, to run it with the time rules of a test and several partitions."""
 
     def __init__(self, app: RunnableApp, partitions: int | None, fakes: Fakes | None) -> None:
         self._app = app

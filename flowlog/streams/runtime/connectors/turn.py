@@ -21,7 +21,7 @@ POLL_S: Final = 0.1
 class Seat:
     """A worker's membership in a connector's consumer group.
 
-    This `GroupListener` learns its partitions, and reads none of them through the group.
+    As the rebalance listener it learns its partitions, but it reads none of them through the group.
     """
 
     def __init__(self, member: GroupInput) -> None:
@@ -47,7 +47,7 @@ class Seat:
 
 @dataclass(slots=True)
 class Orders:
-    """What the worker, `flowlog dev` and `flowlog run` ask of one connector, and what it tells them.
+    """A connector's run options from the worker, `flowlog dev` or `flowlog run`, and its status for them.
 
     is_once: see `SourceRun`.
     defers, report_missing, data_folder: see `SourceRun`.

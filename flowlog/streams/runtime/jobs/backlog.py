@@ -56,7 +56,7 @@ class _Steps:
 
 
 class BacklogShare(Share):
-    """The state of `BacklogJob` in one task. This base class holds nothing.
+    """The state of `BacklogJob` in one task. This base class stops no step's time.
 
     `ranks`: of the task's steps that have yet to go on.
     """
@@ -71,7 +71,7 @@ class BacklogShare(Share):
 
 
 class _OwnShare(BacklogShare):
-    """The share of a task whose worker has a backlog. It holds the steps' time, rank by rank."""
+    """The job's state in a task whose worker has a backlog. It holds the steps' time, rank by rank."""
 
     def __init__(self, task: Task, last: TaskPosition, backlog: Backlog, steps: _Steps) -> None:
         super().__init__(task)

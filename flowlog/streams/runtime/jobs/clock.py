@@ -27,7 +27,10 @@ from .job import IsOver, Job, Need
 
 
 class ClockShare(Share):
-    """A task's steps whose rows depend on the wall clock. It holds back only a handover."""
+    """The job's state in one task: the steps whose rows depend on the wall clock.
+
+    It holds back only a handover.
+    """
 
     def __init__(self, task: Task) -> None:
         super().__init__(task)

@@ -27,7 +27,7 @@ CHUNK_ROWS: Final = 1_000
 
 
 class DueShare(Share):
-    """A task's steps that owe results. It holds all but the queries."""
+    """The job's state in one task: the steps with results left to emit. It holds all but the queries."""
 
     def __init__(self, task: Task, last: Sequence[DueResults]) -> None:
         super().__init__(task)

@@ -29,7 +29,7 @@ from .job import IsOver, Job, JobTools, Need
 
 
 class EndShare(Share):
-    """The times at which a task's steps were closed. It holds nothing back."""
+    """The job's state in one task: the times at which its steps were closed. It never pauses the task."""
 
     def __init__(self, task: Task, last: TaskPosition) -> None:
         super().__init__(task)

@@ -53,9 +53,9 @@ class _Wait:
 
 
 class ReportShare(Share):
-    """A task's waits before it reports failed rows.
+    """The job's state in one task: the waits that must end before failed rows are reported.
 
-    It holds nothing back. Whoever needs all reports waits for `TaskPosition.unreported`.
+    It never pauses the task. Whoever needs all reports waits for `TaskPosition.unreported`.
     """
 
     def __init__(self, task: Task) -> None:

@@ -35,7 +35,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 class HistoryHold(Share):
     """Stops the time of one task's steps while a source's history is read.
 
-    It holds a rebuild's handover too: a new version must close the windows of a history first.
+    It also delays the handover to a new version of the app, which must close a history's windows first.
     """
 
     def __init__(self, task: Task, topology: Topology, last: TaskPosition) -> None:

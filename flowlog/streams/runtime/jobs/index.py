@@ -15,7 +15,10 @@ from .job import IsOver, Job, JobTools, Need
 
 
 class IndexShare(Share):
-    """A task's indexes. It commits nothing: each store keeps the progress of its own indexes."""
+    """The job's state in one task: its stores' indexes.
+
+    It commits nothing: each store keeps the progress of its own indexes.
+    """
 
     def __init__(self, task: Task) -> None:
         super().__init__(task)

@@ -42,7 +42,7 @@ IsOver = Callable[[], bool]
 
 
 class Need(Enum):
-    """What the next piece of a job's work needs of its task."""
+    """The precondition of a job's next step: none, the task's turn to process input, or a commit."""
 
     NOTHING = auto()
     TURN = auto()
@@ -96,7 +96,7 @@ class Backlog:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobTools:
-    """What the jobs of one session work with."""
+    """The dependencies that a session gives its jobs, such as Kafka clients and a way to open stores."""
 
     transport: Transport
     links: Links
@@ -109,7 +109,10 @@ class JobTools:
 
 
 class Job(ABC, Generic[S]):
-    """One kind of long work in one session. Only the task thread calls it."""
+    """The base class of a long-running job, such as a backfill. `S` is the type of its state in each task.
+
+    An instance lasts for one session. Only the task thread calls it.
+    """
 
     name: str
     """For the log, as in "an erasure"."""

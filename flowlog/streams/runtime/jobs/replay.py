@@ -38,9 +38,9 @@ READ_S: Final = 0.1
 
 
 class ReplayShare(Share):
-    """The dead letters that wait for one task.
+    """The job's state in one task: the dead letters that wait to be retried there.
 
-    It holds nothing back, and commits each outcome as a record of the replay log.
+    It never pauses the task, and commits each outcome as a record of the replay log.
     """
 
     def __init__(self, task: Task, around: Surroundings, ticket: int) -> None:

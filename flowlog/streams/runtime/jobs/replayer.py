@@ -88,7 +88,7 @@ def place_of(
 
 
 class Replayer:
-    """Replays letters in one task. It compiles a step's segment at that step's first letter."""
+    """Retries dead letters in one task. It compiles a step's segment at that step's first retry."""
 
     def __init__(
         self,

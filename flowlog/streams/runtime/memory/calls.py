@@ -15,7 +15,7 @@ CHECK_S: Final = 0.05
 
 
 class SteppedCalls(CallPool):
-    """A call pool whose calls end in simulated time.
+    """An executor of concurrent calls of user functions, whose calls end in simulated time.
 
     `start` runs the calls to their end, in real time. The worker sees each end `Machine.call_s` later.
 

@@ -60,7 +60,7 @@ class DiskStore(MemoryStore):
 
 
 class Disk:
-    """The stores of one worker, through all lives of its process."""
+    """A simulated disk, which keeps one worker's stores across restarts of its process."""
 
     def __init__(self) -> None:
         self._stores: dict[tuple[str, int], DiskStore] = {}

@@ -62,7 +62,7 @@ class _TwoClocks(VirtualClock):
 
 
 class _Transport(MemoryTransport):
-    """The connection to the cluster in memory, with `BufferedOutput`s as its producers."""
+    """The factory for clients of the in-memory cluster. Its producers write only when they commit."""
 
     def open_output(
         self, app: str, *, is_transactional: bool, stop: threading.Event, fixed_id: str = ""
@@ -72,7 +72,7 @@ class _Transport(MemoryTransport):
 
 @dataclass(frozen=True, slots=True)
 class _App:
-    """A `RunnableApp` of a given topology."""
+    """A minimal app for a worker to run: a compiled topology with its name and settings."""
 
     name: str
     compiled: Topology
@@ -90,7 +90,7 @@ class _App:
 class LockstepWorker:
     """A worker that runs only when its caller says so.
 
-    Its topics, offsets and stores outlive a crash. It is the `TaskHost` of its `tables`.
+    Its topics, offsets and stores outlive a crash. Its `tables` answer queries from its tasks.
     """
 
     def __init__(

@@ -34,7 +34,10 @@ def repartition(worker: LockstepWorker, partitions: int) -> None:
 
 
 class LockstepSwitch:
-    """A rebuild, or a rollback to a lower version. The two workers run whenever the command waits."""
+    """Runs a rebuild, or a rollback to a lower version, in a test.
+
+    The workers of both versions run whenever the command waits.
+    """
 
     def __init__(self, live: LockstepWorker, new: LockstepWorker, **options: Any) -> None:
         """`options`: see `RebuildOptions`."""

@@ -28,7 +28,7 @@ WAIT_S: Final = 1.0
 
 
 class MemoryWorker:
-    """One life of a worker's process. It connects at its first step."""
+    """A simulated worker process, from its start until it stops or dies. It connects at its first step."""
 
     def __init__(
         self,

@@ -169,7 +169,7 @@ class _Newest:
 
 
 class _Continuity:
-    """Whether the rows that were read may differ from those that a new reader would get.
+    """Detects when the rows that were read may differ from those that a new reader would get.
 
     A store finds its last commit in its changelog; see `follower`. These topics have other writers and no
     such numbers, so after a broker was away only reading them again shows what it has lost.

@@ -51,7 +51,7 @@ OWN_CODE: Final = str(Path(__file__).parents[2])
 
 
 class StoredError(Exception):
-    """Stands for an exception of which only the texts are left."""
+    """A stand-in for a step's exception, of which only the texts are left."""
 
     place = ""
 

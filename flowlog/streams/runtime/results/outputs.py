@@ -11,7 +11,7 @@ from flowlog.streams.topology.graph.nodes import Node
 
 
 class SentBy(NamedTuple):
-    """Where a row of `ctx.send` came from."""
+    """The step that has called `ctx.send`, and the input message that it was processing."""
 
     step: Node
     message: Any

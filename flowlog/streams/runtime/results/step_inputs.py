@@ -45,7 +45,7 @@ NOT_KEPT: Final = "the value that the step got was not kept"
 
 
 class StepInputs:
-    """Makes the `StepInput` of each dead letter of one task."""
+    """Describes the failed step's input for each dead letter of one task."""
 
     def __init__(self, topology: Topology, sub_topology: SubTopology, partition: int) -> None:
         self._app = topology.app

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class ServedWorker:
-    """The side of a worker that answers other threads; it is a `QueryHost`.
+    """The base class of a worker, which answers other threads' queries, report requests and health checks.
 
     `Worker` extends it, and sets its attributes.
     """

@@ -57,7 +57,7 @@ def may_suspend(function: AsyncFunction) -> bool:
 
 
 class AsyncStage(CallQueue):
-    """Runs a stateless async step: it hands the `CallPool` a call for each row as it comes.
+    """Runs a stateless async step: it submits a call to the worker's pool for each row as it comes.
 
     The pool's lanes keep a key's calls in order.
 

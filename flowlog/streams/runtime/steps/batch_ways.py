@@ -56,7 +56,7 @@ def writers_of(node: Node, outputs: Outputs) -> list[Run]:
 
 
 class BatchWay:
-    """A fast path for the messages of a task's only topic."""
+    """The base class of the columnar fast paths, for the messages of a task's only topic."""
 
     def __init__(
         self, pipeline: Pipeline, plan: BatchPlan, arguments: Mapping[str, Any], usual: Run
@@ -138,7 +138,7 @@ class FrameWay(BatchWay):
 
 
 class ColumnWay(BatchWay):
-    """Takes the batch through filters and key functions, to folds and repartition topics.
+    """The fast path that takes columns through filters and key functions to aggregations and repartitions.
 
     It first does all that may fail, which changes nothing, and only then applies the effects.
     """

@@ -59,7 +59,7 @@ _NOT_STORED: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallTools:
-    """What a step's queue gets from its task.
+    """The services and callbacks that a task gives to an async step's queue.
 
     then: runs the downstream steps over its results.
     time_ms: the stream time that the step had at the last commit.

@@ -45,7 +45,7 @@ QUEUED: Final = 256
 
 @dataclass(slots=True)
 class _Seen:
-    """A message, what the plain steps returned or raised for it, and its calls."""
+    """A buffered message that was processed early: its plain steps' results or errors, and its calls."""
 
     message: Any
     size_bytes: int

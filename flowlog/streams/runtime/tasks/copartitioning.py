@@ -38,7 +38,10 @@ HASHES_OF_BATCH: Final = 2
 
 
 class PlacementCheck:
-    """Checks the topics whose records reach state. The tasks of a worker share one check."""
+    """Checks how keys are partitioned and spelled in the topics whose records reach state.
+
+    The tasks of a worker share one check.
+    """
 
     def __init__(self, topology: Topology, partition_counts: Mapping[str, int]) -> None:
         self._samples: dict[str, KeySample] = {}

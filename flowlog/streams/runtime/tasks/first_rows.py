@@ -7,7 +7,7 @@ from flowlog.streams.runtime.steps.pipeline import Pipeline
 
 
 class FirstRows:
-    """The first rows that a task's stores lack. The store itself tells, so each is committed once."""
+    """Adds the initial rows that a task's stores lack. It looks in the store, so each is committed once."""
 
     def __init__(self, pipeline: Pipeline) -> None:
         topics = [

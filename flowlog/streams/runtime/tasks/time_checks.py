@@ -174,7 +174,7 @@ class UnitCheck:
 
 
 class TimeChecks:
-    """The checks of one task, and the records that they set aside."""
+    """The event-time checks of one task, and the records that they set aside as too far in the future."""
 
     def __init__(
         self, task: Task, rules: TimeRules, tasks: Iterable[Task], first_times: Mapping[str, int]

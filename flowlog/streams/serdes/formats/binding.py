@@ -30,7 +30,7 @@ class Place(NamedTuple):
 
 
 class Codec(NamedTuple):
-    """How a format writes and reads in one place.
+    """A format's encode and decode functions for the keys or values of one topic.
 
     is_framed: its bytes begin with a schema id, and plain bytes never do.
     has_deletes: `decode` returns None for a value that stands for a delete.
@@ -44,7 +44,10 @@ class Codec(NamedTuple):
 
 @dataclass(frozen=True, eq=False)
 class TopicFormat(Serde[T]):
-    """What `fl.avro` and the like return. Anywhere but in a topic, it is the serde `inside`."""
+    """A declared format for values of type `T`, as `fl.avro` returns it, not yet bound to a topic.
+
+    Anywhere but in a topic, it acts as the serde `inside`.
+    """
 
     title: str = field(kw_only=True)
     inside: Serde[T] = field(kw_only=True)

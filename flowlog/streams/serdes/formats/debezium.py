@@ -96,7 +96,10 @@ def _reader(place: Place, row: str | None) -> PayloadReader:
 
 
 class PayloadReader:
-    """Reads a payload, and the schemas of the columns in it, or in its field `row`."""
+    """Decodes a Debezium key or event to its payload and the schemas of its columns.
+
+    The columns are those of the payload, or of its field `row`.
+    """
 
     def __init__(self, avro: Callable[[int], AvroReader], row: str | None) -> None:
         self._row = row

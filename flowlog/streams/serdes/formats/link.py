@@ -48,7 +48,7 @@ AnyRegistry: TypeAlias = "Registry | MemoryRegistry"
 
 
 class RegistryLink:
-    """An app's way to its schema registry.
+    """A lazy reference to an app's schema registry, which tests can replace with one in memory.
 
     `current` is None until the registry is first needed: the environment is read then.
     """
@@ -127,7 +127,7 @@ def writer_schema(registry: AnyRegistry, schema_id: int, kind: SchemaType) -> An
 
 
 class Cached(Generic[T]):
-    """Caches what a serde derives from the schema registry, such as a decoder for each schema id.
+    """Caches objects (`T`) that a serde derives from the schema registry, such as a decoder per schema id.
 
     Another registry starts afresh.
     """

@@ -37,7 +37,7 @@ ReadFields = Callable[[list[Any]], Fields]
 
 @dataclass(frozen=True, slots=True)
 class BatchStep:
-    """A filter, a change of keys or a fold.
+    """One step of a columnar plan: a filter, a change of keys or an aggregation.
 
     selector: see `Node.selector`.
     written: the repartition topic that takes its records.

@@ -56,7 +56,7 @@ def without_steps(topology: Topology, off: frozenset[Node], checks: RecordChecks
 
 
 class PartialFuser(Fuser):
-    """Writes a segment of a compiled app again, and leaves out the steps in `off`."""
+    """A code generator that writes a compiled app's segment again, without the steps in `off`."""
 
     def __init__(
         self,

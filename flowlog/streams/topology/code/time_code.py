@@ -27,7 +27,7 @@ from .writer import CodeWriter, Cursor
 
 
 class TimeWriter(CodeWriter):
-    """The part of `Fuser` that writes the lines about time."""
+    """The part of the code generator that writes the lines about event time."""
 
     _is_routed = False
     """Whether a router has judged the times of the messages. A dead letter has no such verdict."""

@@ -39,7 +39,7 @@ class FieldForm(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TypeForm(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A `DataType` as a flat map, without the names of its classes. A `Definition` stores it.
+    """A type's schema as a flat map of fields, without class names. It is stored to check later code.
 
     fields: by path, such as "lines[].cents". The value itself has the path "", and a tagged class its tag.
     removed: the fields of earlier types, which stored values may still have.

@@ -54,7 +54,7 @@ class RowsOf(Fact):
 
 @dataclass(frozen=True)
 class Input(Fact):
-    """The way by which records reach a step.
+    """How records reach a step: directly, through a repartition topic, or as a stream.
 
     The app may put a key in another partition than its producer did.
     """
@@ -65,7 +65,7 @@ class Input(Fact):
 
 @dataclass(frozen=True)
 class OnSide(Fact):
-    """A topic, a table or an `Input` of a join."""
+    """The side of a join, left or right, that a topic, a table or an `Input` is on."""
 
     form = "{what} on the {side}"
     what: str

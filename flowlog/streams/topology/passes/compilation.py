@@ -25,7 +25,7 @@ N = TypeVar("N", bound=Node)
 
 @dataclass
 class Compilation:
-    """An app on its way from the declared steps to a `Topology`.
+    """The compiler's working state for one app: its declared steps, and the topology built so far.
 
     roots: the steps that read the app's topics.
     steps: all of them, each after its inputs.

@@ -26,7 +26,7 @@ _QUEUE_BYTES: Final = 8 << 20
 
 
 class BatchTransaction:
-    """An `AdminTransaction` that writes whole batches with the direct client."""
+    """A transaction that writes whole record batches and a group's offsets with the direct client."""
 
     def __init__(self, producer: TransactionalProducer, group: str) -> None:
         self._producer, self._group = producer, group

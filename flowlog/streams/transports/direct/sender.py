@@ -95,7 +95,7 @@ def open_sender(
 
 
 class DirectSender:
-    """An `Output` on the direct client, without transactions.
+    """A worker's at-least-once producer on the direct client, without transactions.
 
     Rows are visible at once, and the offsets follow when all rows are acknowledged.
     """
@@ -432,7 +432,7 @@ class DirectSender:
 
 
 class DirectTransactionalSender(DirectSender):
-    """A sender that wraps everything between two commits in one transaction."""
+    """A worker's exactly-once producer: it wraps everything between two commits in one transaction."""
 
     _producer: TransactionalProducer
 

@@ -33,7 +33,10 @@ from .sender import open_sender
 
 
 class DirectTransport(ClusterTransport):
-    """A `Transport` on the direct client. It needs the native codec."""
+    """Opens a worker's consumers, producers and admin clients on the direct client.
+
+    It needs the native codec.
+    """
 
     def open_admin(self, *, is_quick: bool = False) -> KafkaAdmin:
         return DirectAdmin(self.cluster.quick() if is_quick else self.cluster, "auto")
@@ -55,7 +58,7 @@ class DirectTransport(ClusterTransport):
 
 
 class DirectAdmin(KafkaAdmin):
-    """An `Admin` that also writes with the direct client, if it reads with it."""
+    """An admin client that also writes records with the direct client, if it reads with it."""
 
     def transaction(
         self, group: str, *, is_bulk: bool = False

@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 class KafkaAdmin(ClusterLogs, Admin):
-    """An `Admin` on a Kafka cluster. It reads and writes records with librdkafka."""
+    """The admin client for a cluster's topics and groups. It reads and writes records with librdkafka."""
 
     def __init__(self, cluster: Cluster, transport: str | None = "librdkafka") -> None:
         super().__init__(cluster, transport)

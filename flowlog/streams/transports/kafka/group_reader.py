@@ -63,7 +63,7 @@ _SETTINGS: Final = {
 
 
 class GroupReader(ClusterInput):
-    """A `GroupInput` on librdkafka."""
+    """A worker's consumer on librdkafka: it joins the group, applies rebalances and polls records."""
 
     last_error_s = -inf
 

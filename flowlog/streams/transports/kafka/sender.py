@@ -343,7 +343,7 @@ class KafkaSender:
 
 
 class TransactionalSender(KafkaSender):
-    """A sender that wraps everything between two commits in one transaction."""
+    """A worker's exactly-once producer: it wraps everything between two commits in one transaction."""
 
     def __init__(
         self,

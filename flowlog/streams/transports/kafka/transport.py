@@ -19,7 +19,7 @@ LEAVE_WAIT_S: Final = 3.0
 
 
 class KafkaTransport(ClusterTransport):
-    """A `Transport` on librdkafka. It connects on first use."""
+    """Opens a worker's consumers, producers and admin clients on librdkafka. It connects on first use."""
 
     def open_admin(self, *, is_quick: bool = False) -> KafkaAdmin:
         return KafkaAdmin(self.cluster.quick() if is_quick else self.cluster)

@@ -24,7 +24,7 @@ from .sender import commit_requests
 
 
 class Transaction:
-    """An `AdminTransaction` on librdkafka.
+    """A transaction on librdkafka that writes records together with the offsets of a group without members.
 
     Workers that start together share its id, so the last one to begin fences the others.
     """

@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class MemoryAdmin(Admin):
-    """An `Admin` on a `MemoryCluster`."""
+    """An admin client that reads and changes the topics and groups of the in-memory cluster."""
 
     def __init__(
         self,
@@ -192,7 +192,7 @@ class MemoryAdmin(Admin):
 
 
 class _HeldTransaction:
-    """An `AdminTransaction` that makes one change, at its commit."""
+    """A transaction that buffers its records, and applies them with a group's offsets at its commit."""
 
     def __init__(
         self, change: Callable[[], AbstractContextManager[MemoryCluster]], group: str

@@ -15,7 +15,7 @@ from .readers import MemoryInput
 
 
 class MemoryOutput:
-    """An `Output` that writes to a `MemoryCluster` at once, with or without transactions."""
+    """A producer that writes to the in-memory cluster at once, with or without transactions."""
 
     has_met_limit = False
 
@@ -108,7 +108,7 @@ class MemoryOutput:
 
 
 class BufferedOutput:
-    """An `Output` that writes its rows when it commits, for a worker that nobody can fence.
+    """A producer that writes its records only when it commits, for a worker that nobody can fence.
 
     So the offsets in its topics count only records: no markers, and no aborted rows.
     """

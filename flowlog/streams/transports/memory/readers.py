@@ -29,7 +29,7 @@ _NOT_REPORTED: Final = -1
 
 
 class MemoryReader:
-    """A `PartitionReader` on a `MemoryCluster`."""
+    """A consumer of explicitly assigned partitions of the in-memory cluster, outside any group."""
 
     def __init__(self, cluster: MemoryCluster, machine: Machine) -> None:
         self.paused: set[TopicPart] = set()
@@ -88,7 +88,7 @@ class MemoryReader:
 
 
 class MemoryInput:
-    """A `GroupInput` on a `MemoryCluster`: a group's member, with a reader that follows it."""
+    """A worker's consumer on the in-memory cluster: a group member that reads its assigned partitions."""
 
     def __init__(
         self,

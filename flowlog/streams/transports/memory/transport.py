@@ -16,7 +16,7 @@ from .readers import MemoryInput
 
 
 class MemoryTransport:
-    """A `Transport` on a `MemoryCluster`. Each start of a worker's process gets a new one."""
+    """Opens a worker's clients on the in-memory cluster. Each start of a worker's process gets a new one."""
 
     def __init__(self, cluster: MemoryCluster, settings: ClientSettings | None = None) -> None:
         self.settings = settings or ClientSettings()

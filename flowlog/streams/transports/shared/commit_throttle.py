@@ -18,7 +18,7 @@ RELAX_AFTER_S: Final = 60.0
 
 
 class CommitThrottle:
-    """The least time between two commits. It grows with each POLICY_VIOLATION."""
+    """Enforces a minimum time between two commits, which grows with each POLICY_VIOLATION."""
 
     def __init__(self) -> None:
         self._level = 0

@@ -49,7 +49,7 @@ CUT_OFF: Final = (
 
 
 class ClusterInput(GroupInput):
-    """The base of a `GroupInput` on a Kafka cluster. Used by the task thread only."""
+    """The base class of a worker's group consumer on a Kafka cluster. Used by the task thread only."""
 
     def __init__(
         self, cluster: Cluster, protocol: GroupProtocol, terms: GroupTerms, stop: threading.Event

@@ -21,7 +21,10 @@ _CONNECTOR_GROUP: Final = {
 
 
 class ClusterTransport:
-    """The cluster, the clock and the threads of a `Transport`. A subclass opens the clients."""
+    """The base of a worker's client factory, with its cluster, clock and threads.
+
+    A subclass opens the clients.
+    """
 
     def __init__(self, settings: ClientSettings) -> None:
         self.settings = settings

@@ -65,7 +65,7 @@ SORT_FIRST: Final = 'put .in_order(grace="1m", name="...") before it, after any 
 
 @dataclass(frozen=True, slots=True)
 class RecordNeeds:
-    """What a view's step needs of each record.
+    """The conditions that a record's key and time must meet in a step of an SQL view.
 
     It would count other records differently than SQL does, so they fail.
 
@@ -92,7 +92,9 @@ class RecordNeeds:
 
 @dataclass(frozen=True, slots=True)
 class ViewPart:
-    """What a step is in an SQL view. Its functions are generated, so changes are judged by this instead.
+    """The metadata of a step that belongs to an SQL view.
+
+    The step's functions are generated, so code changes are judged by this instead.
 
     plan: the text of the view's whole plan, with the version of its format.
     functions: the user's functions that the view calls.
@@ -488,7 +490,10 @@ class FunctionNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class OperatorNode(Node):
-    """A step that an `Operator` runs. It gets `Record`s if it `emits_results`, and else `Row`s."""
+    """A step that is run by an object of its own (an `Operator`), and not by generated code.
+
+    It gets `Record`s if it `emits_results`, and else `Row`s.
+    """
 
     follows_rows = False
     """Whether a `JoinInputNode` tells it only which keys of a table have changed."""
@@ -858,7 +863,7 @@ class SideStoreNode(StoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class ScheduleNode(SideStoreNode):
-    """Keeps timers, or updates that are held back."""
+    """An auxiliary state store for a step's timers, or for updates that it holds back."""
 
     def declare_rows(self) -> StoreLayout:
         if self.served_step.folding:

@@ -15,7 +15,7 @@ CONCURRENCY: Final = 16
 
 @dataclass(eq=False, kw_only=True)
 class CallingNode(FunctionNode):
-    """A step under `@app.stream`, with state or without."""
+    """A step whose user function (`@app.stream`) may be called concurrently, with state or without."""
 
     options: CallOptions = field(default_factory=CallOptions)
 

@@ -41,7 +41,7 @@ row, and only after it has yielded the retraction of the old one."""
 
 @dataclass(eq=False, kw_only=True)
 class ChangesNode(Node):
-    """Emits `RowChange`s of rows that have this serde.
+    """The base class of the steps that emit additions and retractions of rows, encoded with `row_serde`.
 
     own_wiring: what its results depend on, beyond its functions' code. They join the next store's `wiring_facts`.
     """
@@ -89,7 +89,7 @@ class ChangesNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class ChangeStepNode(ChangesNode):
-    """A step over changing rows that needs no operator.
+    """The base class of the steps that transform changing rows one by one, without state.
 
     The generated code calls its `changer` for each record.
 
@@ -386,7 +386,7 @@ def _replace_rows(
 
 @dataclass(eq=False, kw_only=True)
 class AddedRowsNode(ChangeStepNode):
-    """Emits each row of a step that only grows as a record without a key."""
+    """Turns the rows of an append-only step into a stream of records without keys."""
 
     kind = "records"
     changes_key = True

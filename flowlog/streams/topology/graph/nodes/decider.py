@@ -40,8 +40,9 @@ class CommandIdsNode(SideStoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class DeciderNode(UserStateNode):
-    """Decides commands and emits events; `state_serde` is that of the user's state.
+    """The step of an event-sourced aggregate: it handles commands and emits events.
 
+    `state_serde` is that of the user's state.
     Its one parent reads the events topic. The sources of commands and outcomes have it as their
     child too, but no later step gets their records.
 

@@ -91,7 +91,10 @@ class CodeFacts(NamedTuple):
 
 
 class KeyingFacts(NamedTuple):
-    """The facts of a `by`, `group_by` or `repartition`. Its function is `CodeFacts.key_of`."""
+    """The facts of a step that rekeys or repartitions: `by`, `group_by` or `repartition`.
+
+    Its function is `CodeFacts.key_of`.
+    """
 
     takes: Literal["records", "table rows", "changing rows"]
     partitions: int | None
@@ -104,7 +107,7 @@ class KeyingFacts(NamedTuple):
 
 
 class FoldFacts(NamedTuple):
-    """The facts of a step that folds its input into rows, and emits the rows."""
+    """The facts of an aggregation: a step that folds its input into rows, and emits the rows."""
 
     aggregation: ReadyAggregation | None
     subtracts: bool

@@ -308,7 +308,7 @@ class FoldNode(UserStateNode):
 
 @dataclass(eq=False, kw_only=True)
 class KeyedFoldNode(FoldNode):
-    """A state per key. With `emit=fl.every()` its `schedule` keeps the updates that wait."""
+    """An aggregation with a state per key. With `emit=fl.every()` its `schedule` keeps waiting updates."""
 
     def declare_rows(self) -> StoreLayout:
         return row_per_key(self.ttl_expiry)
@@ -335,7 +335,7 @@ class KeyedFoldNode(FoldNode):
 
 @dataclass(eq=False, kw_only=True)
 class ExpiringFoldNode(KeyedFoldNode):
-    """A state per key, until the key has not changed for `ttl_ms`."""
+    """An aggregation that keeps a state per key, until the key has not changed for `ttl_ms`."""
 
     ttl_ms: int
 
@@ -358,7 +358,7 @@ class ExpiringFoldNode(KeyedFoldNode):
 
 @dataclass(eq=False, kw_only=True)
 class WindowRowsNode(KeyedFoldNode):
-    """A row for each key and window of its parent, which expires with the window."""
+    """A table with a row for each key and window of its parent. The row expires with the window."""
 
     @property
     def window_of_rows(self) -> WindowKind | None:
@@ -377,7 +377,7 @@ class WindowRowsNode(KeyedFoldNode):
 
 @dataclass(eq=False, kw_only=True)
 class WindowedFoldNode(FoldNode):
-    """A state per key and window."""
+    """A windowed aggregation, with a state per key and window."""
 
     window: WindowKind
 

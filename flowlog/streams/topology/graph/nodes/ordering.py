@@ -138,7 +138,7 @@ class DeletesNode(SideStoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class LatestNode(KeyedFoldNode):
-    """Each key's latest value by event time."""
+    """A table of each key's latest value by event time."""
 
     deletes: DeletesNode
     ties: Ties

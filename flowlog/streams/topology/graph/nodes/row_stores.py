@@ -51,7 +51,7 @@ from .step_context import StepContext
 
 @dataclass(eq=False, kw_only=True)
 class RowStoreNode(StoreNode):
-    """Takes `RowChange`s into a store."""
+    """The base class of the steps that apply additions and retractions of rows to a state store."""
 
     takes_changes = True
 
@@ -107,8 +107,9 @@ class SortedRowsNode(SideStoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class UnreportedNode(SideStoreNode):
-    """The failed rows of a view's steps in one task; see `passes.passing_rows`.
+    """An auxiliary store for the rows that a view's steps fail to compute in one task.
 
+    It keeps them until they are reported; see `passes.passing_rows`.
     It follows their rows, also through an erasure. It may begin empty in an app that has run.
     """
 
@@ -363,7 +364,7 @@ class RowJoinNode(PrivateRowsNode):
 
 @dataclass(eq=False, kw_only=True)
 class RowTableNode(RowStoreNode):
-    """The table of the rows that it gets, by their keys.
+    """Materializes changing rows as a table, by their keys.
 
     expires_with: each identity ends with the start of such a window, and so do the table's keys.
     """
@@ -406,7 +407,7 @@ class RowTableNode(RowStoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class GroupFoldNode(KeyedFoldNode, RowStoreNode):
-    """A fold of changing rows. With `drops_empty`, a group is deleted with its last row."""
+    """Aggregates changing rows by group. With `drops_empty`, a group is deleted with its last row."""
 
     drops_empty: bool = False
     is_total: bool = False

@@ -39,7 +39,7 @@ from .step_context import Pulse, StepContext
 
 @dataclass(eq=False, kw_only=True)
 class StateMapNode(SideStoreNode, UserStateNode):
-    """Keeps an `fl.StateMap`; `state_serde` is that of its values."""
+    """The store of an `fl.StateMap`, a step's map per record key. `state_serde` is that of its values."""
 
     entry_key_serde: Serde[Any]
 

@@ -40,7 +40,7 @@ class Pulse(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepContext:
-    """What one step gets from its task.
+    """The stores, settings and callbacks that a task gives one step to build its operator.
 
     now_ms: the step's time as of the last commit; -1 before any record.
     goes_on: whether the step goes on after a record has failed.
