@@ -30,6 +30,9 @@ _REWORDED = {
     "test_late_records_are_not_dropped_in_silence": "asserts a warning's arguments",
     "(as_of_joins and test_options_that_do_not_fit and not options0)": "asserts an error's words",
 }
+_RETRIES_WITH_STATE = {
+    "(app_services and test_mistakes_are_reported_when_the_step_is_declared)": "asserts a refusal",
+}
 OUTDATED_TESTS = {
     "f987fd9": {
         "test_a_topic_is_a_table_of_its_latest_values": "asserts that there is no changelog",
@@ -46,20 +49,26 @@ OUTDATED_TESTS = {
         "(test_a_key_that_is_spelled_differently and UUID and key1)": "asserts a warning's words",
         "test_a_computed_table_has_no_history": "asserts a refusal",
     },
-    "02b56778": {"test_a_computed_table_has_no_history": "asserts a refusal", **_REWORDED},
+    "02b56778": {
+        "test_a_computed_table_has_no_history": "asserts a refusal",
+        **_REWORDED,
+        **_RETRIES_WITH_STATE,
+    },
     "2c315a43": {
+        **_RETRIES_WITH_STATE,
         **_REWORDED,
         "test_a_computed_table_has_no_history": "asserts a refusal",
         "test_a_sum_of_rows_does_not_lose_small_floats": "patches an internal function",
     },
     "c0eaebdb": {
+        **_RETRIES_WITH_STATE,
         **_REWORDED,
         "test_a_sum_of_rows_does_not_lose_small_floats": "patches an internal function",
         "test_a_global_table_does_not_wait": "asserts an error's words",
         "test_a_list_is_not_read_from_its_start_again": "asserts the size of an internal cache",
         "(test_mistakes_are_refused_at_the_declaration and takes and fl.agg)": "asserts a refusal",
     },
-    "591d001a": {},
+    "591d001a": _RETRIES_WITH_STATE,
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
 
