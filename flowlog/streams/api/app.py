@@ -1,4 +1,7 @@
-"""The half of `fl.App` that declares topics, streams and tables. `running/app.py` runs them."""
+"""Completes the API of an app: resources and crons, and `caught_up` and `forget` for a live app.
+
+Its base classes declare the topics, streams and tables. `running/app.py` adds the ways to run it.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ Order = Literal["key", "partition", "none"]
 
 
 class DeclaredApp(TableMethods, JoinMethods):
-    """The base class of `fl.App` with its declaring methods. `fl.App` describes the arguments."""
+    """The base class of `fl.App`, without the means to run it. `fl.App` describes the arguments."""
 
     # Steps
 
