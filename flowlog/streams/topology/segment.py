@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import Any, Final, NamedTuple
 
 from flowlog.streams.records import UNSET
@@ -22,6 +22,8 @@ Run = Callable[..., int]
 
 STEP_NAMES: Final = "__flowlog_steps__"
 """A global of generated code: the name of each line's step, for whoever has only a frame."""
+BLOCK_PREFIX: Final = "deep_block_"
+"""Begins the names of the functions that `deep_blocks.py` moves out of a segment's own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,9 +120,14 @@ class Segment:
     def given_at(self, traceback: TracebackType, message: Any) -> Given | None:
         """The record of the step that raised; None if it must not get that record again.
 
-        It is read from the frame that caught the exception, so other records cost nothing.
+        It is read from the frame of the segment's function, so other records cost nothing.
         """
-        names, variables = self.input_lines[traceback.tb_lineno - 1], traceback.tb_frame.f_locals
+        frame = traceback.tb_frame
+        while self._is_deep_block(frame) and frame.f_back is not None:
+            frame = frame.f_back
+        while traceback.tb_next is not None and self._is_deep_block(traceback.tb_next.tb_frame):
+            traceback = traceback.tb_next
+        names, variables = self.input_lines[traceback.tb_lineno - 1], frame.f_locals
         if names is None or (names.yielded and variables[names.yielded] is not UNSET):
             return None
         if names == UNREAD:
@@ -132,6 +139,10 @@ class Segment:
             variables.get(names.headers, None if message is None else message.headers()),
             variables.get(names.raw or ""),
         )
+
+    def _is_deep_block(self, frame: FrameType) -> bool:
+        code = frame.f_code
+        return code.co_name.startswith(BLOCK_PREFIX) and code.co_filename == self.filename
 
 
 def filename_of(name: str) -> str:

@@ -21,6 +21,8 @@ from flowlog.streams.topology.graph.nodes import (
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.segment import STEP_NAMES, InputNames, Segment, filename_of
 
+from .deep_blocks import with_deep_blocks_moved
+
 _ALWAYS: Final = (
     "fail",
     "dropped",
@@ -205,6 +207,16 @@ class CodeWriter:
 
     def _finish(self) -> Segment:
         self._drop_unused("headers", "key")
+        try:
+            return self._compiled()
+        except (SyntaxError, RecursionError, MemoryError):  # Python's ways to refuse deep blocks.
+            moved = with_deep_blocks_moved(self._lines)
+        self._lines = [line.text for line in moved]
+        self._steps = [self._steps[line.origin] for line in moved]
+        self._inputs = [self._inputs[line.origin] for line in moved]
+        return self._compiled()
+
+    def _compiled(self) -> Segment:
         parameters = (
             *_ALWAYS,
             *self._constants,
