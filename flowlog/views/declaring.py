@@ -30,6 +30,7 @@ from .building.results import add_result
 from .building.values import RowType
 from .building.windows import add_open_windows
 from .expressions import Call, Functions, UnsupportedSqlError
+from .expressions.errors import nested_too_deeply
 from .over_plan import TableOver
 from .plan import Query, Scan
 from .plan_text import plan_text
@@ -233,8 +234,7 @@ def _naming(view: str) -> Iterator[None]:
     except UnsupportedSqlError as error:
         raise error.in_view(view) from None
     except RecursionError:
-        hint = "compute a part of it in another view"
-        raise UnsupportedSqlError("it is nested too deeply", hint=hint).in_view(view) from None
+        raise nested_too_deeply().in_view(view) from None
 
 
 @contextmanager

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from .expressions import Call, Column, Expr, SqlValueError, is_constant
+from .expressions import Call, Column, Expr, SqlValueError, is_constant, remembered
 from .expressions.sql_types import BOOLEAN, VARCHAR
 from .expressions.tree import IMPLICIT_CAST, Function
 from .terms import is_call
@@ -29,6 +29,7 @@ def is_plainly_safe(expr: Expr) -> bool:
     return all(map(_is_plain, expr.walk()))
 
 
+@remembered
 def can_fail(expr: Expr) -> bool:
     """Whether it may fail for some rows and not for others. Never true if it `is_plainly_safe`."""
     if not isinstance(expr, Call) or is_constant(expr):

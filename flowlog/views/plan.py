@@ -415,7 +415,7 @@ class Union(Plan):
     def columns(self) -> tuple[Column, ...]:
         return self.results
 
-    @property
+    @cached_property
     def time_column(self) -> Ref | None:
         for column, *values in zip(self.results, *self.picks, strict=True):
             pairs = zip(values, self.branches, strict=True)

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from .expressions import Column, Expr
+from .expressions.tree import SPELLED_OUT_MAX
 from .plan import Plan, Query, Shared, Show
 from .terms import Ref, ref
 
@@ -20,7 +21,8 @@ PLAN_FORMAT: Final = 1
 
 def plan_text(query: Query) -> str:
     """A line for each node, with its inputs indented below it."""
-    writer = _Writer()
+    sizes = (expr.size for node in query.plan.walk() for expr in node.expressions)
+    writer = _Writer(numbers_calls=max(sizes, default=0) > SPELLED_OUT_MAX)
     named = zip(query.names, query.columns, strict=True)
     results = (f"{writer.show(column)} as {name} {column.type.text()}" for name, column in named)
     head = f"plan {PLAN_FORMAT}: {', '.join(results)}; {_kind(query.plan, writer.show)}"
@@ -45,16 +47,19 @@ class _Writer:
     """Writes the lines of a plan.
 
     Computed columns are numbered as they appear, so the order in which they were made is not shown.
+    With `numbers_calls`, each expression has its `numbered_text`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, numbers_calls: bool) -> None:
+        self._numbers_calls = numbers_calls
         self._names: dict[Ref, str] = {}
         self._shared: set[str] = set()
 
     def show(self, expr: Expr) -> str:
-        return expr.substitute(
+        named = expr.substitute(
             {column: self._numbered(column) for column in expr.columns() if not column.table}
-        ).text()
+        )
+        return named.numbered_text() if self._numbers_calls else named.text()
 
     def lines(self, plan: Plan, depth: int) -> Iterator[str]:
         yield "  " * depth + plan.line(self.show)

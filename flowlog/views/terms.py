@@ -6,11 +6,12 @@ A column is known by its `Ref`, whether or not it may be NULL.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from typing import TypeGuard
 
-from .expressions import Call, Column, Expr, call
+from .expressions import Call, Column, Expr, call, remembered
+from .expressions.tree import SPELLED_OUT_MAX
 
 Ref = tuple[str, str]
 Output = tuple[Column, Expr]
@@ -86,20 +87,21 @@ def all_of(conditions: Sequence[Expr]) -> Expr | None:
     return joined("and", conditions) if conditions else None
 
 
-def conjuncts(condition: Expr) -> Iterator[Expr]:
+@remembered
+def conjuncts(condition: Expr) -> tuple[Expr, ...]:
     """Conditions that must all hold. What every branch of an OR demands is one of them."""
-    if is_call(condition, "and"):
-        for part in condition.args:
-            yield from conjuncts(part)
-    elif is_call(condition, "or"):
-        branches = [list(conjuncts(arg)) for arg in condition.args]
-        common = [part for part in branches[0] if all(part in other for other in branches)]
-        rests = [[part for part in branch if part not in common] for branch in branches]
-        yield from common
-        if all(rests):
-            yield joined("or", [joined("and", rest) for rest in rests])
-    else:
-        yield condition
+    if not is_call(condition, "and", "or"):
+        return (condition,)
+    branches = list(map(conjuncts, condition.args))
+    if condition.name == "and":
+        parts = [part for branch in branches for part in branch]
+        # Within an OR, the text of a stored plan shows each repetition.
+        return tuple(dict.fromkeys(parts) if condition.size > SPELLED_OUT_MAX else parts)
+    common = tuple(part for part in branches[0] if all(part in other for other in branches))
+    rests = [[part for part in branch if part not in common] for branch in branches]
+    if not all(rests):
+        return common
+    return *common, joined("or", [joined("and", rest) for rest in rests])
 
 
 def equated(condition: Expr, left: Set[Ref], right: Set[Ref]) -> tuple[Expr, Expr] | None:

@@ -10,7 +10,7 @@ from datetime import timedelta
 from fractions import Fraction
 from typing import Final
 
-from .expressions import Call, Column, Expr, SqlValueError, is_constant, times, value_of
+from .expressions import Call, Column, Expr, SqlValueError, is_constant, remembered, times, value_of
 from .expressions.tree import IMPLICIT_CAST
 from .terms import Ref, is_call, ref
 
@@ -40,6 +40,7 @@ Sum = dict[Value | Bucket | None, Fraction]
 """The factor of each term. That of None is the constant."""
 
 
+@remembered
 def sum_of(expr: Expr) -> Sum | None:
     """The expression as a `Sum` of columns, buckets and a constant; None if it is no such sum."""
     if not (expr.type.is_integer or expr.type.kind in ("timestamp", "timestamptz", "interval")):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import singledispatch
-from typing import Any
+from typing import Any, Final
 
 from flowlog.streams.api import row_steps
 from flowlog.streams.operators.changing_rows.top_rows import TopRules
@@ -32,6 +32,10 @@ from .builder import Builder, RecordKey, Rows, serde_of, tuples
 from .groups import add_groups
 from .keys import TableKey, key_fields
 from .step_times import with_checked_times
+
+_NESTED_UNIONS_MAX: Final = 48
+_NESTED_CHANGING_UNIONS_MAX: Final = 19
+"""Up to these depths, each union has its own merge. Stored identities and names depend on both."""
 
 
 @singledispatch
@@ -87,10 +91,14 @@ def _(plan: Aggregate, builder: Builder) -> Rows:
 @build.register
 def _(plan: Union, builder: Builder) -> Rows:
     name, serde = builder.name("union"), serde_of(plan.results)
-    branches = [
-        (rows_of(branch, builder), row)
-        for branch, row in zip(plan.branches, plan.picks, strict=True)
-    ]
+    branches: list[tuple[Rows, Sequence[Expr]]]
+    if _is_long_chain(plan):
+        branches = [(rows, plan.results) for rows in _all_branches(plan, builder)]
+    else:
+        branches = [
+            (rows_of(branch, builder), row)
+            for branch, row in zip(plan.branches, plan.picks, strict=True)
+        ]
     if not plan.only_grows:
         changes = [builder.changes(rows, row, serde=serde) for rows, row in branches]
         return tuples(row_steps.merge_rows(changes, name=name), plan.results)
@@ -102,6 +110,36 @@ def _(plan: Union, builder: Builder) -> Rows:
     for stream in streams:
         stream.add(merged)
     return tuples(merged, plan.results)
+
+
+def _is_long_chain(plan: Union) -> bool:
+    """Whether the unions within this one share its merge, so that a row does not pass one for each."""
+    return (
+        _union_depth(plan, only_changing=False) > _NESTED_UNIONS_MAX
+        or _union_depth(plan, only_changing=True) > _NESTED_CHANGING_UNIONS_MAX
+    )
+
+
+def _union_depth(plan: Plan, *, only_changing: bool) -> int:
+    """The most unions that a row passes, with only select lists between them."""
+    if isinstance(plan, Project):
+        return _union_depth(plan.input, only_changing=only_changing)
+    if not isinstance(plan, Union) or (only_changing and plan.only_grows):
+        return 0
+    return 1 + max(_union_depth(branch, only_changing=only_changing) for branch in plan.branches)
+
+
+def _all_branches(plan: Plan, builder: Builder) -> list[Rows]:
+    """The rows of each branch of nested unions, with the plan's columns."""
+    if isinstance(plan, Project):
+        return [rows.select(plan.outputs) for rows in _all_branches(plan.input, builder)]
+    if not isinstance(plan, Union):
+        return [rows_of(plan, builder)]
+    return [
+        rows.select(zip(plan.results, row, strict=True))
+        for branch, row in zip(plan.branches, plan.picks, strict=True)
+        for rows in _all_branches(branch, builder)
+    ]
 
 
 @build.register

@@ -22,6 +22,7 @@ from flowlog.views.expressions import (
     constant,
 )
 from flowlog.views.expressions.clock import NOW, reads_clock
+from flowlog.views.expressions.repeats import Repeats
 from flowlog.views.expressions.sql_types import MOMENTS
 from flowlog.views.expressions.times import EPOCH_UTC, MILLISECOND
 from flowlog.views.terms import is_call
@@ -61,6 +62,8 @@ class RowChanges:
         self._readers: list[Callable[[Any], Any]] = []
         self._races: list[tuple[Ranged, Ranged]] = []
         """The sides of comparisons of times: that of the row, and the one that the clock moves."""
+        self._repeats = Repeats([condition, *values])
+        self._repeated: dict[tuple[int, bool], Ranged] = {}
         self._condition = self._ranged(condition, as_test=True)
         self._values = [self._ranged(value) for value in values if reads_clock(value)]
 
@@ -117,6 +120,14 @@ class RowChanges:
 
         `as_test`: NULL counts as false here, so that AND does not go on after it.
         """
+        if not (isinstance(expr, Call) and expr.args and self._repeats.is_repeated(expr)):
+            return self._new_ranged(expr, as_test=as_test)
+        key = self._repeats.number_of(expr), as_test
+        if key not in self._repeated:
+            self._repeated[key] = _computed_once(self._new_ranged(expr, as_test=as_test))
+        return self._repeated[key]
+
+    def _new_ranged(self, expr: Expr, *, as_test: bool) -> Ranged:
         if expr == NOW:
             return lambda _, span: span
         if isinstance(expr, Constant):
@@ -143,7 +154,7 @@ class RowChanges:
         columns = [Column(str(index), arg.type) for index, arg in enumerate(call.args)]
         inputs = [TupleInput([column], is_bare=True) for column in columns]
         function = compile_value(call.function.of(columns, call.type), inputs)
-        args, rule = [self._ranged(arg) for arg in call.args], rule_of(call)
+        args, rule = list(map(self._ranged, call.args)), rule_of(call)
         is_strict, moves = not call.function.takes_nulls, list(map(reads_clock, call.args))
         compares = is_call(call, *ORDERINGS, "=")
         if compares and call.args[0].type.kind in (*MOMENTS, "interval") and not all(moves):
@@ -168,6 +179,20 @@ class RowChanges:
                 return None
 
         return ranged
+
+
+def _computed_once(range_of: Ranged) -> Ranged:
+    """The function for a part that several places read. It keeps its latest result."""
+    latest: tuple[Operands, Range, Range | None] | None = None
+
+    def ranged(operands: Operands, span: Range) -> Range | None:
+        nonlocal latest
+        known = latest  # The tasks of other threads may have this function too.
+        if known is None or known[0] is not operands or known[1] is not span:
+            known = latest = operands, span, range_of(operands, span)
+        return known[2]
+
+    return ranged
 
 
 def _attempt(function: Callable[..., Any], *args: Any) -> Range:

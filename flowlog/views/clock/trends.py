@@ -10,7 +10,14 @@ from collections.abc import Iterable
 from datetime import timedelta
 from typing import Final
 
-from flowlog.views.expressions import Call, Constant, Expr, UnsupportedSqlError, value_of
+from flowlog.views.expressions import (
+    Call,
+    Constant,
+    Expr,
+    UnsupportedSqlError,
+    remembered,
+    value_of,
+)
 from flowlog.views.expressions.clock import NOW, clock_node, reads_clock
 from flowlog.views.expressions.times import LENGTHS
 from flowlog.views.expressions.tree import IMPLICIT_CAST
@@ -42,6 +49,7 @@ def check_pace(expr: Expr) -> None:
         raise _too_fast(expr)
 
 
+@remembered
 def _is_restless(expr: Expr) -> bool:
     """Whether its value may change each second."""
     if not isinstance(expr, Call) or expr == NOW:
@@ -72,6 +80,7 @@ def _too_fast(expr: Expr) -> UnsupportedSqlError:
     )
 
 
+@remembered
 def final_truth(condition: Expr) -> bool | None:
     """The value at which a condition settles as time passes, apart from NULL; None if unknown."""
     if is_call(condition, "and", "or"):
@@ -90,6 +99,7 @@ def final_truth(condition: Expr) -> bool | None:
     return (">" if trend > 0 else "<") in condition.name
 
 
+@remembered
 def _trend(expr: Expr) -> int | None:
     """1 or -1 if it rises or falls without a limit; 0 if it does not read the clock."""
     if expr == NOW or not reads_clock(expr):

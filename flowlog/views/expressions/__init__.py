@@ -60,7 +60,7 @@ from .functions import call
 from .rows import SortKey, compile_key, compile_order, key_of, row_serde, same_group
 from .sql_types import SqlType
 from .syntax import Functions, Resolve, bind, bind_condition
-from .tree import Call, Column, Constant, Expr, constant
+from .tree import Call, Column, Constant, Expr, constant, remembered
 
 __all__ = [
     "AggregatePlan",
@@ -97,6 +97,7 @@ __all__ = [
     "key_of",
     "plan_aggregates",
     "python_type",
+    "remembered",
     "row_serde",
     "same_group",
     "unified",

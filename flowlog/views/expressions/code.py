@@ -7,11 +7,14 @@ the names of attributes that are identifiers.
 from __future__ import annotations
 
 import keyword
+import re
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from functools import lru_cache
 from itertools import count
 from typing import Any, Final, NamedTuple
 
@@ -22,9 +25,10 @@ from flowlog.streams.column_functions import PURE_SOURCE
 
 from . import numbers, texts, times
 from .declared import DeclaredColumn, columns_of
-from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
+from .errors import SqlLimitError, SqlValueError, nested_too_deeply
+from .repeats import Repeats
 from .sql_types import MOMENTS
-from .tree import Call, Column, Constant, Expr
+from .tree import Call, Column, Constant, Expr, remembered
 
 _HELPERS: Final = {
     "numbers": numbers,
@@ -37,6 +41,11 @@ _HELPERS: Final = {
     "UTC": UTC,
     "UNSET": msgspec.UNSET,
 }
+_REPEATED_CODE_MAX: Final = 500
+"""Code of up to so many letters is repeated wherever its value is read, which is faster than a call."""
+_HOLE: Final = re.compile(r"\{(\d+)\}")
+_compile_once: Final = lru_cache(maxsize=32)(compile)
+"""For constants: the many values of a list have the same source, with other globals."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,13 +85,13 @@ Inputs = Input | Sequence[Input]
 
 def compile_filter(condition: Expr, inputs: Inputs, *, as_pair: bool = False) -> Callable[..., Any]:
     """A function whose result is True if the condition holds, and else False or None."""
-    writer = _Writer(inputs)
+    writer = _Writer(inputs, [condition])
     return writer.finish(writer.truth(condition), as_pair)
 
 
 def compile_value(expr: Expr, inputs: Inputs, *, as_pair: bool = False) -> Callable[..., Any]:
     """A function that gives the value of one expression."""
-    writer = _Writer(inputs)
+    writer = _Writer(inputs, [expr])
     return writer.finish(writer.value(expr).code, as_pair)
 
 
@@ -100,7 +109,7 @@ def compile_row(
     Args:
         into: `tuple`, `dict`, or a class. It is called with `names` as keywords, or else by position.
     """
-    writer = _Writer(inputs)
+    writer = _Writer(inputs, exprs if where is None else [where, *exprs])
     if where is not None:
         condition = writer.truth(where)
         writer.lines.append(f"if not {condition}: return None")
@@ -116,6 +125,7 @@ def compile_row(
     return writer.finish(row if into in (tuple, dict) else writer.bind(into) + row, as_pair)
 
 
+@remembered
 def is_constant(expr: Expr) -> bool:
     """Whether it reads no column and no clock, and calls no aggregate and none of the app's functions."""
     if isinstance(expr, Call):
@@ -129,7 +139,9 @@ def value_of(expr: Expr) -> Any:
     """The value of an expression that `is_constant`. Raises SqlValueError if it has none."""
     if isinstance(expr, Constant):
         return expr.value
-    writer = _Writer((), folds=False)
+    if isinstance(expr, Call) and expr.function.code == "{0}" and len(expr.args) == 1:
+        return value_of(expr.args[0])
+    writer = _Writer((), [expr], folds=False)
     return writer.finish(writer.value(expr).code, as_pair=False)()
 
 
@@ -148,9 +160,10 @@ class _Writer:
     """Writes and compiles the source of one function.
 
     Columns are read into variables, by `lines`. All else is expressions, so CASE and AND are lazy.
+    A long part that is read in several places is an inner function, which runs at its first use.
     """
 
-    def __init__(self, inputs: Inputs, *, folds: bool = True) -> None:
+    def __init__(self, inputs: Inputs, exprs: Sequence[Expr], *, folds: bool = True) -> None:
         self.lines: list[str] = []
         self.calls_the_app = False
         self._inputs = [inputs] if isinstance(inputs, TupleInput | ClassInput) else list(inputs)
@@ -161,6 +174,10 @@ class _Writer:
             for source in self._inputs
         ]
         self._folds = folds
+        self._repeats = Repeats(exprs)
+        self._values: dict[int, _Value] = {}
+        self._truths: dict[int, _Value] = {}
+        """Both have the code of the parts that are written, by their numbers in `_repeats`."""
         self._globals: dict[str, Any] = dict(_HELPERS)
         self._variables: dict[str, str] = {}
         self._converters: dict[Any, str] = {}
@@ -175,12 +192,11 @@ class _Writer:
             lines.append("    raise SqlLimitError(f'a time is out of range: {error}') from error")
         source = "\n    ".join([f"def view({'pair' if as_pair else rows}):", *lines])
         file_name = "<flowlog view>" if self.calls_the_app else PURE_SOURCE
+        compiler: Callable[..., Any] = compile if self._folds else _compile_once
         try:
-            exec(compile(source, file_name, "exec"), self._globals)
+            exec(compiler(source, file_name, "exec"), self._globals)
         except (SyntaxError, RecursionError, MemoryError) as error:
-            raise UnsupportedSqlError(
-                "an expression is nested too deeply", hint="compute a part of it in another view"
-            ) from error
+            raise nested_too_deeply() from error
         function: Callable[..., Any] = self._globals["view"]
         return function
 
@@ -191,11 +207,35 @@ class _Writer:
 
     def truth(self, expr: Expr) -> str:
         """Code for a place where NULL counts as false."""
-        if isinstance(expr, Call) and expr.name in ("and", "or"):
-            return "(" + f" {expr.name} ".join(map(self.truth, expr.args)) + ")"
-        return self.value(expr).code
+        if not (isinstance(expr, Call) and expr.name in ("and", "or")):
+            return self.value(expr).code
+        number = self._repeats.number_of(expr)
+        if number not in self._truths:
+            code = "(" + f" {expr.name} ".join(map(self.truth, expr.args)) + ")"
+            self._truths[number] = self._computed_once(expr, _Value(code, True))
+        return self._truths[number].code
 
     def value(self, expr: Expr) -> _Value:
+        number = self._repeats.number_of(expr)
+        if number not in self._values:
+            self._values[number] = self._computed_once(expr, self._new_value(expr))
+        return self._values[number]
+
+    def _computed_once(self, expr: Expr, value: _Value) -> _Value:
+        """Short code for a long, repeated part. It still fails only for the rows that reach it."""
+        if len(value.code) <= _REPEATED_CODE_MAX or not self._repeats.is_repeated(expr):
+            return value
+        name = f"s{next(self._numbers)}"
+        self.lines += [
+            f"{name} = UNSET",
+            f"def compute_{name}():",
+            f"    nonlocal {name}",
+            f"    {name} = {value.code}",
+            f"    return {name}",
+        ]
+        return _Value(f"(compute_{name}() if {name} is UNSET else {name})", value.nullable)
+
+    def _new_value(self, expr: Expr) -> _Value:
         if isinstance(expr, Constant) or (self._folds and is_constant(expr)):
             with suppress(SqlValueError):  # It fails only for the rows that reach it.
                 value = value_of(expr)
@@ -213,7 +253,7 @@ class _Writer:
             return self._call(expr)
         if expr.name == "case":
             return self._case(expr.args)
-        args = [self.value(arg) for arg in expr.args]
+        args = list(map(self.value, expr.args))
         return self._coalesce(args) if expr.name == "coalesce" else self._logic(expr.name, args)
 
     # Columns
@@ -295,16 +335,17 @@ class _Writer:
         return f"({name} := {value.code})", name
 
     def _call(self, call: Call) -> _Value:
-        function, args = call.function, [self.value(arg) for arg in call.args]
+        function, args = call.function, list(map(self.value, call.args))
         if isinstance(function.code, str):
             template = function.code
         else:
             holes = ", ".join(f"{{{index}}}" for index in range(len(args)))
             template = f"{self.bind(function.code)}({holes})"
         tests, names = [], []
+        use_counts = Counter(map(int, _HOLE.findall(template)))
         for index, arg in enumerate(args):
             name, is_tested = arg.code, arg.nullable and not function.takes_nulls
-            if is_tested or (template.count(f"{{{index}}}") > 1 and not name.isidentifier()):
+            if is_tested or (use_counts[index] > 1 and not name.isidentifier()):
                 first, name = self._named(arg)
                 tests.append(f"{first} is {'UNSET' if function.takes_nulls else None}")
             names.append(name)
@@ -318,12 +359,11 @@ class _Writer:
         )
 
     def _case(self, args: Sequence[Expr]) -> _Value:
-        results = [self.value(arg) for arg in args[1::2]]
+        results = list(map(self.value, args[1::2]))
         last = self.value(args[-1]) if len(args) % 2 else _Value("None", True)
-        branches = (
-            f"{result.code} if {self.truth(condition)} else "
-            for condition, result in zip(args[::2], results, strict=False)
-        )
+        branches = []
+        for condition, result in zip(args[::2], results, strict=False):
+            branches.append(f"{result.code} if {self.truth(condition)} else ")
         nullable = any(result.nullable for result in (*results, last))
         return _Value(f"({''.join(branches)}{last.code})", nullable)
 

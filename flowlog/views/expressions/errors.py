@@ -30,6 +30,15 @@ class UnsupportedSqlError(TopologyError):
         return named
 
 
+def nested_too_deeply() -> UnsupportedSqlError:
+    """The error for a query that Python's stack or compiler cannot hold, whose limits are not exact."""
+    return UnsupportedSqlError(
+        "the query is nested too deeply: a view takes about 35 levels of parentheses or calls, a chain"
+        " of about 90 operators or WITH steps, and about 200 branches of UNION ALL",
+        hint="leave out needless parentheses, or compute a part of it in another view",
+    )
+
+
 class SqlValueError(FlowlogError):
     """A row for which an expression has no value, as with an overflow or a bad cast."""
 

@@ -98,7 +98,7 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("rtrim", "varchar varchar? -> varchar", texts.trimmer(str.rstrip)),
     ("lpad", "varchar integer varchar -> varchar", "texts.padding({0}, {1}, {2}) + {0}[:max({1}, 0)]"),
     ("rpad", "varchar integer varchar -> varchar", "{0}[:max({1}, 0)] + texts.padding({0}, {1}, {2})"),
-    ("replace", "varchar varchar varchar -> varchar", "{0}.replace({1}, {2}) if {1} else {0}"),
+    ("replace", "varchar varchar varchar -> varchar", "texts.replaced({0}, {1}, {2}) if {1} else {0}"),
     ("starts_with", "varchar varchar -> boolean", "{0}.startswith({1})"),
     ("ends_with", "varchar varchar -> boolean", "{0}.endswith({1})"),
     ("contains", "varchar varchar -> boolean", "{1} in {0}"),

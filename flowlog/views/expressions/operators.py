@@ -92,11 +92,16 @@ def _comparable(args: Args) -> list[Expr]:
     Text or a boolean that is equated with whole literals, as in `is_paid = 1`, is cast to their
     type.
     """
-    literals = [arg for arg in args if isinstance(arg, Constant) and arg.type.is_integer]
-    others = [arg for arg in args if arg not in literals]
+    literals = [arg for arg in args if _is_whole_literal(arg)]
+    others = [arg for arg in args if not _is_whole_literal(arg)]
     if literals and len(others) == 1 and others[0].type.kind in ("boolean", "varchar"):
-        args = [implicit(arg, common_type(literals)) for arg in args]
+        kind = common_type(literals)
+        args = [implicit(arg, kind) for arg in args]
     return unified(args, to_compare=True)
+
+
+def _is_whole_literal(expr: Expr) -> bool:
+    return isinstance(expr, Constant) and expr.type.is_integer
 
 
 def _compare(name: str, args: Args) -> Expr:

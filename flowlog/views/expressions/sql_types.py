@@ -40,7 +40,8 @@ class SqlType:
 
     def or_null(self, nullable: bool = True) -> SqlType:
         """The same type, with or without NULL."""
-        return replace(self, nullable=nullable or self.kind == "null")
+        nullable = nullable or self.kind == "null"
+        return self if nullable is self.nullable else replace(self, nullable=nullable)
 
     @property
     def is_integer(self) -> bool:

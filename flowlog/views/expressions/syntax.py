@@ -399,10 +399,14 @@ class _Binder:
 
     def _case(self, node: Node) -> Expr:
         args: list[Expr] = []
+        subject: Expr | None = None
         for branch in node.args["ifs"]:
             test, result = self._args(branch, "this true")
             if node.this is not None:
-                test = call("=", self.bind(node.this), test)
+                # Stored plans have the subject's subqueries once for each branch.
+                if subject is None or _adds_to_plan(node.this):
+                    subject = self.bind(node.this)
+                test = call("=", subject, test)
             args += [test, result]
         default = node.args.get("default")
         return call("case", *args, *([] if default is None else [self.bind(default)]))
@@ -425,6 +429,12 @@ class _Binder:
                 f"there is no column {_shown(node)}", hint=error.hint
             ) from None
         return call("struct_extract", struct, constant(field.name))
+
+
+def _adds_to_plan(node: Node) -> bool:
+    return any(
+        _class_of(part) in ("Select", "Subquery", "Values", "Window") for part in node.walk()
+    )
 
 
 def _negated(node: Node, expr: Expr) -> Expr:

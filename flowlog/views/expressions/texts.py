@@ -23,6 +23,8 @@ _BOOLEANS: Final = {
 }
 _SPACES: Final = "".join(c for c in map(chr, range(0x3001)) if unicodedata.category(c) == "Zs")
 _REPEATED_MAX: Final = 1 << 24
+_GROWN_MAX: Final = 1 << 28
+"""The most letters of a text that a function makes from far shorter arguments."""
 _JOINING: Final = re.compile(
     "\r\n|[\u0d4e\u0e33\u0eb3\u1100-\u11ff\ua960-\ua97f\ud7b0-\ud7ff\uff9e\uff9f"
     "\U00011000-\U00011fff\U0001f1e6-\U0001f1ff\U0001f3fb-\U0001f3ff]"
@@ -116,7 +118,20 @@ def padding(text: str, size: int, fill: str) -> str:
         return ""
     if not fill or size >= 2**31:
         raise SqlValueError(f"cannot pad text to {size} letters with {fill!r:.80}")
+    if size > _GROWN_MAX:
+        raise _too_long("padding")
     return (fill * (missing // len(fill) + 1))[:missing]
+
+
+def _too_long(cause: str) -> SqlLimitError:
+    return SqlLimitError(f"{cause} in a view gives a text of at most {_GROWN_MAX} letters")
+
+
+def replaced(text: str, old: str, new: str) -> str:
+    growth = len(new) - len(old)
+    if growth > 0 and len(text) + growth * text.count(old) > _GROWN_MAX:
+        raise _too_long("replace")
+    return text.replace(old, new)
 
 
 def repeat(text: str, count: int) -> str:
@@ -142,6 +157,8 @@ def concat_ws(separator: str | None, *parts: str | None) -> str | None:
 
 def joined(items: list[str | None], separator: str) -> str | None:
     """Join the texts of a list. The result is NULL if there are items, and all are NULL."""
+    if len(separator) * (len(items) - items.count(None) - 1) > _GROWN_MAX:
+        raise _too_long("array_to_string")
     return (
         None
         if items and not any(text is not None for text in items)
@@ -230,11 +247,14 @@ def replacer(pattern: str, new: str, flags: str = "") -> Callable[[str], str]:
 
     def replace(text: str) -> str:
         parts: list[str] = []
-        end = 0
+        end = filled_letters = 0
         for match in compiled.finditer(text):
             if parts and match.end() == end:  # RE2 skips an empty match directly after another.
                 continue
             parts += text[end : match.start()], filled(match)
+            filled_letters += len(parts[-1])
+            if filled_letters > _GROWN_MAX:
+                raise _too_long("regexp_replace")
             end = match.end()
             if "g" not in flags:
                 break

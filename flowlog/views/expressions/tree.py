@@ -1,6 +1,10 @@
 """The typed expression tree of SQL views, and its canonical text.
 
 Stored plans hold that text, so it must stay compatible.
+
+One part may be an argument of several calls, as when a WITH step reads a column of the step before it
+three times. The paths through such a tree multiply with each step, so nothing may follow them all:
+use `walk`, `walk_up` or `remembered`, which visit each part once.
 """
 
 from __future__ import annotations
@@ -9,14 +13,19 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from decimal import Decimal
-from typing import Any, Final, Literal
+from functools import wraps
+from operator import is_
+from typing import Any, Final, Literal, TypeVar, cast
 
 from flowlog.schema.model import DECIMAL_PRECISION
 
 from .sql_types import BIGINT, BOOLEAN, DOUBLE, HUGEINT, INTEGER, NULL, VARCHAR, SqlType, quoted
 
 IMPLICIT_CAST: Final = "implicit cast"
+SPELLED_OUT_MAX: Final = 2_000_000
+"""The greatest `size` at which a text repeats each part wherever it is read. Stored plans depend on it."""
 
+T = TypeVar("T")
 Nulls = Literal["any", "all", "branches", "maybe", "never"]
 
 
@@ -62,24 +71,59 @@ class Expr:
         """Readable SQL, which is the same however the expression was formatted."""
         raise NotImplementedError
 
+    def numbered_text(self) -> str:
+        """A text that has each call once, as in `($1 = a + b; $2 = $1 * $1; $2)`."""
+        return self.text()
+
+    @property
+    def size(self) -> int:
+        """The number of its parts, if each counts as often as it is read."""
+        return 1
+
     def walk(self) -> Iterator[Expr]:
-        """This expression, and all within it."""
-        yield self
-        if isinstance(self, Call):
-            for arg in self.args:
-                yield from arg.walk()
+        """This expression and all within it, each object once, from left to right."""
+        seen: set[int] = set()
+        waiting: list[Expr] = [self]
+        while waiting:
+            part = waiting.pop()
+            if id(part) not in seen:
+                seen.add(id(part))
+                yield part
+                if isinstance(part, Call):
+                    waiting += reversed(part.args)
+
+    def walk_up(self) -> Iterator[Expr]:
+        """Like `walk`, but each call comes after its arguments."""
+        seen: set[int] = set()
+        waiting: list[tuple[Expr, bool]] = [(self, False)]
+        while waiting:
+            part, are_args_done = waiting.pop()
+            if are_args_done:
+                yield part
+            elif id(part) not in seen:
+                seen.add(id(part))
+                waiting.append((part, True))
+                if isinstance(part, Call):
+                    waiting += [(arg, False) for arg in reversed(part.args)]
 
     def columns(self) -> tuple[Column, ...]:
         """The columns that it reads, each once, from left to right."""
-        return tuple(dict.fromkeys(part for part in self.walk() if isinstance(part, Column)))
+        return _columns_of(self)
 
     def substitute(self, new: Mapping[Any, Expr]) -> Expr:
         """Replace the outermost parts that are keys of `new`. Types may differ only in having NULL."""
-        if self in new:
-            return new[self]
-        if isinstance(self, Call):
-            return self.function.of([arg.substitute(new) for arg in self.args], self.type)
-        return self
+        results: dict[int, Expr] = {}
+
+        def substituted(part: Expr) -> Expr:
+            if part in new:
+                return new[part]
+            if not isinstance(part, Call):
+                return part
+            if id(part) not in results:
+                results[id(part)] = part.with_args(list(map(substituted, part.args)))
+            return results[id(part)]
+
+        return substituted(self)
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,30 +178,121 @@ _UNITS: Final = (
 )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Call(Expr):
     """An operator or a function with its arguments."""
 
     function: Function
     args: tuple[Expr, ...]
     type: SqlType
+    _answers: dict[object, Any] = field(default_factory=dict, init=False, repr=False)
+    """The results of `hash` and of the `remembered` functions."""
+    _size: int = field(init=False, repr=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "_size", 1 + sum(arg.size for arg in self.args))
 
     @property
     def name(self) -> str:
         return self.function.name
 
+    @property
+    def size(self) -> int:
+        return self._size
+
+    def with_args(self, args: Sequence[Expr]) -> Call:
+        """The same function of these arguments. If nothing changes, that is this very call."""
+        result = self.function.of(args, self.type)
+        is_same = result.type is self.type and all(map(is_, args, self.args))
+        return self if is_same else result
+
     def text(self) -> str:
+        if self.size > SPELLED_OUT_MAX:
+            return self.numbered_text()
+        texts: dict[int, str] = {}
+        for part in self.walk_up():
+            if not isinstance(part, Call):
+                texts[id(part)] = part.text()
+            elif part.function.is_operator:
+                texts[id(part)] = part._spelled([_operand(arg, texts) for arg in part.args])
+            else:
+                texts[id(part)] = part._spelled([texts[id(arg)] for arg in part.args])
+        return texts[id(self)]
+
+    def numbered_text(self) -> str:
+        texts: dict[int, str] = {}
+        names: dict[str, str] = {}
+        for part in self.walk_up():
+            if not isinstance(part, Call):
+                texts[id(part)] = part.text()
+            elif part.name == IMPLICIT_CAST:
+                texts[id(part)] = texts[id(part.args[0])]
+            else:
+                spelled = part._spelled([texts[id(arg)] for arg in part.args])
+                texts[id(part)] = names.setdefault(spelled, f"${len(names) + 1}")
+        definitions = "".join(f"{name} = {spelled}; " for spelled, name in names.items())
+        return f"({definitions}{texts[id(self)]})"
+
+    def _spelled(self, texts: Sequence[str]) -> str:
         spelling = self.function.spelling
-        texts = [_operand(arg) if self.function.is_operator else arg.text() for arg in self.args]
         if callable(spelling):
             return spelling(texts)
         return spelling.format(*texts) if spelling else f"{self.name}({', '.join(texts)})"
 
+    def __eq__(self, other: object) -> bool:
+        compared: set[tuple[int, int]] = set()
+        waiting: list[tuple[Expr, object]] = [(self, other)]
+        while waiting:
+            left, right = waiting.pop()
+            if left is right or (id(left), id(right)) in compared:
+                continue
+            compared.add((id(left), id(right)))
+            if isinstance(left, Call) and isinstance(right, Call) and left._is_like(right):
+                waiting += zip(left.args, right.args, strict=True)
+            elif isinstance(left, Call) or left != right:
+                return False
+        return True
 
-def _operand(expr: Expr) -> str:
+    def _is_like(self, other: Call) -> bool:
+        return (
+            len(self.args) == len(other.args)
+            and self.function == other.function
+            and self.type == other.type
+        )
+
+    def __hash__(self) -> int:
+        if hash not in self._answers:
+            self._answers[hash] = hash((self.name, self.args))
+        return cast(int, self._answers[hash])
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Leave out the answers, because another process has other hashes."""
+        return Call, (self.function, self.args, self.type)
+
+
+def remembered(function: Callable[[Expr], T]) -> Callable[[Expr], T]:
+    """Make a function of an expression run once for each call. Nobody may change its results."""
+
+    @wraps(function)
+    def answer(expr: Expr) -> T:
+        if not isinstance(expr, Call):
+            return function(expr)
+        if function not in expr._answers:
+            expr._answers[function] = function(expr)
+        return cast(T, expr._answers[function])
+
+    return answer
+
+
+@remembered
+def _columns_of(expr: Expr) -> tuple[Column, ...]:
+    return tuple(dict.fromkeys(part for part in expr.walk() if isinstance(part, Column)))
+
+
+def _operand(expr: Expr, texts: Mapping[int, str]) -> str:
     while isinstance(expr, Call) and expr.name == IMPLICIT_CAST:
         expr = expr.args[0]
-    text = expr.text()
+    text = texts[id(expr)]
     is_compound = expr.function.is_operator if isinstance(expr, Call) else text.startswith("-")
     return f"({text})" if is_compound else text
 

@@ -11,6 +11,7 @@ from sqlglot.errors import ParseError, SqlglotError
 
 from flowlog.base.logs import shortened
 from flowlog.views.expressions import UnsupportedSqlError
+from flowlog.views.expressions.errors import nested_too_deeply
 
 logging.getLogger("sqlglot").setLevel(logging.ERROR)  # It warns of statements that are no queries.
 
@@ -62,6 +63,8 @@ def _statements(text: str) -> list[Node]:
 
 
 def _syntax_error(error: SqlglotError) -> UnsupportedSqlError:
+    if isinstance(error.__cause__, RecursionError):
+        return nested_too_deeply()
     hint = "the dialect is DuckDB's: try the query with flowlog sql"
     if not (isinstance(error, ParseError) and error.errors):
         return UnsupportedSqlError(f"syntax error: {shortened(str(error), 120)}", hint=hint)

@@ -117,6 +117,8 @@ def with_clocks(plan: Plan, namer: Namer, keys: Sequence[Expr] = ()) -> Plan:
         )
     outputs: list[dict[Expr, Column]] = [{} for _ in sides]
 
+    split_calls: dict[int, Expr] = {}
+
     def computed_below(expr: Expr) -> Expr:
         """The largest parts that read one input become its columns."""
         if not (isinstance(expr, Call) and reads_clock(expr)):
@@ -124,7 +126,9 @@ def with_clocks(plan: Plan, namer: Namer, keys: Sequence[Expr] = ()) -> Plan:
         for side, columns in zip(sides, outputs, strict=True):
             if refs([expr]) <= side.refs and not expr.function.is_aggregate:
                 return columns.setdefault(expr, namer.output(expr)[0])
-        return expr.function.of(list(map(computed_below, expr.args)), expr.type)
+        if id(expr) not in split_calls:
+            split_calls[id(expr)] = expr.with_args(list(map(computed_below, expr.args)))
+        return split_calls[id(expr)]
 
     if (restated := _restated(plan, computed_below)) is None:
         raise UnsupportedSqlError(

@@ -185,7 +185,8 @@ def _on_equal_values(join: Join, conditions: Sequence[Expr]) -> Join:
 
 
 def _inlined(conditions: Iterable[Expr], values: dict[Ref, Expr]) -> list[Expr]:
-    return [part for condition in conditions for part in conjuncts(inlined(condition, values))]
+    parts = (part for condition in conditions for part in conjuncts(inlined(condition, values)))
+    return list(dict.fromkeys(parts))
 
 
 def _split(conditions: Sequence[Expr], columns: Iterable[Ref]) -> tuple[list[Expr], list[Expr]]:
