@@ -39,7 +39,8 @@ def results(sql, item, **options):
 def chained(count, value=CASE, *, first="n", last="select n from {}"):
     steps = [f"w0 as (select {first} as n, word from t1 x)"]
     for step in range(count):
-        steps.append(f"w{step + 1} as (select {value.format(step=step)} as n, word from w{step})")
+        query = f"select {value.format(step=step)} as n, word from w{step}"
+        steps.append(f"w{step + 1} as ({query})")
     return f"with {', '.join(steps)} {last.format(f'w{count}')}"
 
 
