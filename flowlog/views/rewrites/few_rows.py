@@ -1,6 +1,7 @@
 """Plans an SQL view's joins without an equality, where one side has only a few rows.
 
-That side may be a calendar, or a total (an aggregate without GROUP BY).
+That side may be a calendar, or a total (an aggregate without GROUP BY). It may also be a table that is
+joined by BETWEEN, such as one of price bands. No plan knows a table's size, so that one is taken to be small.
 
 All rows then meet under one key, in one task. A change of the small side visits each row of the other,
 unless the join becomes one of `total_filters`.
@@ -8,7 +9,7 @@ unless the join becomes one of `total_filters`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from flowlog.views.expressions import Column, Expr, constant, value_of
@@ -28,9 +29,43 @@ def on_one_key(join: Join, conditions: Sequence[Expr]) -> Join | None:
     # Without a condition, each pair that a change visits is a row of the result.
     is_grid = all(groups) and not conditions
     has_periods = any(keys and all(map(_is_period, keys)) for keys in groups)
-    if all(side.most_rows > FEW_ROWS for side in join.inputs) and not (is_grid or has_periods):
+    has_few_rows = any(side.most_rows <= FEW_ROWS for side in join.inputs)
+    if not (
+        has_few_rows or is_grid or has_periods or is_band_join(join.left, join.right, conditions)
+    ):
         return None
     return replace(join, equal=ONE_KEY, conditions=tuple(dict.fromkeys(conditions)))
+
+
+def is_band_join(left: Plan, right: Plan, conditions: Sequence[Expr]) -> bool:
+    """Whether a side is a table, and the conditions bound one side by the other at both ends."""
+    if all(side.only_grows or side.streams for side in (left, right)):
+        return False
+    bounds = list(_bounds_in(conditions))
+
+    def is_below(lower: Plan, upper: Plan) -> bool:
+        return any(_reads_only(less, lower) and _reads_only(more, upper) for less, more in bounds)
+
+    return is_below(left, right) and is_below(right, left)
+
+
+def _bounds_in(conditions: Sequence[Expr]) -> Iterator[tuple[Expr, Expr]]:
+    """The lesser and the greater value of each comparison.
+
+    Those within an OR count too, for a band with an open end: `high is null or price < high`.
+    """
+    for condition in conditions:
+        if is_call(condition, "and", "or"):
+            yield from _bounds_in(condition.args)
+        elif is_call(condition, "<", "<="):
+            yield condition.args[0], condition.args[1]
+        elif is_call(condition, ">", ">="):
+            yield condition.args[1], condition.args[0]
+
+
+def _reads_only(value: Expr, side: Plan) -> bool:
+    read = refs([value])
+    return bool(read) and read <= side.refs
 
 
 def _groups_of(plan: Plan) -> list[Expr]:

@@ -30,7 +30,7 @@ from flowlog.views.plan import (
 )
 from flowlog.views.terms import Ref, by_ref, conjuncts, equated, inlined, is_call, ref, refs
 
-from .few_rows import on_one_key
+from .few_rows import is_band_join, on_one_key
 
 
 def with_filters_pushed(plan: Plan) -> Plan:
@@ -142,15 +142,29 @@ def _inner_joins(plan: Join, conditions: Sequence[Expr]) -> Plan:
         waiting.append((push(part, own), join))
     whole, _ = waiting.pop(0)
     while waiting:
-        connected = (
-            candidate
-            for candidate in waiting
-            if any(equated(condition, whole.refs, candidate[0].refs) for condition in rest)
-        )
-        waiting.remove(chosen := next(connected, waiting[0]))
-        on, rest = _split(rest, whole.refs | chosen[0].refs)
-        whole = _on_equal_values(chosen[1].with_inputs(whole, chosen[0]), on)
+        part, join = waiting.pop(_next_to_join(whole, waiting, rest))
+        on, rest = _split(rest, whole.refs | part.refs)
+        whole = _on_equal_values(join.with_inputs(whole, part), on)
     return whole
+
+
+def _next_to_join(
+    whole: Plan, waiting: Sequence[tuple[Plan, Join]], conditions: Sequence[Expr]
+) -> int:
+    """The index of the relation that is joined next.
+
+    A band join goes ahead only of a join that would be refused, so stored plans keep their order.
+    """
+    for index, (part, _) in enumerate(waiting):
+        if any(equated(condition, whole.refs, part.refs) for condition in conditions):
+            return index
+    first, join = waiting[0]
+    on, _ = _split(conditions, whole.refs | first.refs)
+    if on_one_key(join.with_inputs(whole, first), on) is None:
+        for index, (part, _) in enumerate(waiting):
+            if is_band_join(whole, part, conditions):
+                return index
+    return 0
 
 
 def _flattened(plan: Plan, join: Join, parts: list[tuple[Plan, Join]]) -> list[Expr]:
@@ -174,7 +188,8 @@ def _on_equal_values(join: Join, conditions: Sequence[Expr]) -> Join:
         raise UnsupportedSqlError(
             "this join or subquery has no equality between its two sides, so each change would meet"
             " all rows",
-            hint=f"add one, such as a.region = b.region; or {JOIN_ALL_ROWS}",
+            hint=f"add one, such as a.region = b.region; join a small app.table by BETWEEN;"
+            f" or {JOIN_ALL_ROWS}",
             node=join.origin,
         )
     return replace(
