@@ -245,13 +245,14 @@ TEMPLATES = {
         date_diff('<UNITS>', $M, $M); date_diff('day', '2020-01-01', $M)
         $a[$n:$n][<1|-1>]; len($a[$n:]); [$l, $n, null][$n]; (string_split($w, ',')::int[])[1]
         <range|generate_series>($n, $n, $n)[<2|-1>]; len(range($n)); try_cast($j -» <'a'|'n'|0|'$.a.b[1]'> as bigint)
-        date_sub('<UNITS>', $M, $M); <yearweek|decade>($M); <ascii|strlen>($s); extract(day from $t - <$t|$d>); day($z - timestamptz '2020-01-01')
+        date_sub('<UNITS>', $M, $M); <yearweek|decade|century|millennium|era>($M); <timezone|timezone_hour|timezone_minute>(<$T|$c>)
+        <ascii|strlen>($s); extract(day from $t - <$t|$d>); day($z - timestamptz '2020-01-01')
         extract(<year|month> from age($M, $M)); date_part('years', age($t, $d)); month(age($z, $z))""",
     "f": """
         $f <+|-|*|/|//|%> $N; $N </|**> $N; $p // $N; - $f; <abs|floor|ceil|trunc|round>($f); floor($l)
         round($f, $n); <sqrt|exp|ln|log|log2|log10>($N); power($f, $f); <$N|$g|$w|$b>::double
         <sin|cos|tan|asin|acos|atan|radians|degrees>(<$f|$n>); atan2($f, $n); pi() * $n
-        try_cast($j -» <'a'|'n'|0> as double); epoch(<$M|$v>); extract(epoch from $T); <greatest|least>($f, $N, $f)""",
+        try_cast($j -» <'a'|'n'|0> as double); epoch(<$M|$v|$c>); julian($M); extract(epoch from $T); <greatest|least>($f, $N, $f)""",
     "g": """
         $g <+|-|*|/|//|%> <$g|$l|$p>; $I / $g; - $g; <abs|floor|ceil|trunc|round>($g); round($g, $n)
         <$l|$h|$f|$p|$q|$w|$b>::<real|float>; try_cast(<$f|$w> as float4); coalesce($g, <$l|$q>)

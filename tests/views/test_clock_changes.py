@@ -7,7 +7,7 @@ import pytest
 
 from flowlog.views.clock.changes import RowChanges
 from flowlog.views.clock.trends import check_pace, final_truth
-from flowlog.views.expressions import Column, SqlType, bind
+from flowlog.views.expressions import Column, SqlType, UnsupportedSqlError, bind
 from flowlog.views.reading.syntax import parse
 
 COLUMNS = {
@@ -26,6 +26,7 @@ ENDING = [
     "epoch(t) * 1000 > epoch(now()) * 1000 - 5000",
     "(epoch(now()) - epoch(t)) / 3600 < 2",
     "extract(day from now() - t) < 2",
+    "date_part('julian', now()) - date_part('julian', t) < 0.5",
     "date_trunc('week', t) = date_trunc('week', now())",
     "year(t) = year(now()) and month(t) = month(now())",
     f"t {BERLIN} > now() {BERLIN}",
@@ -89,3 +90,33 @@ def test_a_row_stays_the_same_until_it_is_due(sql):
             if sql in ENDING:
                 assert changes.next_ms(row, end_ms + 800 * 48 * STEP_MS) is None
     assert change_count
+
+
+@pytest.mark.parametrize(
+    ("part", "next_year"),
+    [
+        ("century", 2101),
+        ("millennium", 3001),
+        ("era", None),
+        ("timezone", None),
+        ("timezone_hour", None),
+        ("timezone_minute", None),
+    ],
+)
+def test_a_slow_part_of_now_is_due_only_when_it_changes(part, next_year):
+    sql = f"date_part('{part}', now())"
+    check_pace(bound(sql))
+    changes = RowChanges(list(COLUMNS.values()), None, [bound(sql)])
+    due_ms = changes.next_ms((None, None), int(JUMPS[0].timestamp() * 1000))
+    truth = final_truth(bound(f"{sql} < year(t)"))
+    if next_year is None:
+        assert (due_ms, truth) == (None, None)
+    else:
+        assert (due_ms, truth) == (datetime(next_year, 1, 1, tzinfo=UTC).timestamp() * 1000, False)
+
+
+@pytest.mark.parametrize("value", ["julian({})", "hour({} - t)", "epoch({}::timestamp::time)"])
+def test_a_part_that_may_change_each_second_needs_a_coarser_clock(value):
+    with pytest.raises(UnsupportedSqlError, match="each second"):
+        check_pace(bound(value.format("now()")))
+    check_pace(bound(value.format("date_trunc('minute', now())")))

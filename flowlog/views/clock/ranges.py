@@ -15,6 +15,7 @@ from typing import Any, Final
 from flowlog.views.expressions import Call, value_of
 from flowlog.views.expressions.clock import reads_clock
 from flowlog.views.expressions.sql_types import MOMENTS
+from flowlog.views.expressions.times import ZONE_PARTS
 from flowlog.views.expressions.tree import IMPLICIT_CAST
 
 Range = tuple[Any, Any]
@@ -23,9 +24,12 @@ Rule = Callable[[Callable[..., Any], Sequence[Range]], Range | None]
 """From a function and the ranges of its arguments to that of its result; None if it is not known."""
 
 ORDERINGS: Final = ("<", "<=", ">", ">=")
+RISING_SLOWLY: Final = ("millennium", "century", "year", "isoyear", "whole days")
+"""The functions of `RISING` that count days or longer units."""
 RISING: Final = (
-    *("date_trunc", "time_bucket", "year", "isoyear", "last_day", "epoch", "epoch_ms", "epoch_us"),
-    *("to_timestamp", "floor", "ceil", "trunc", "round", "whole days"),
+    *RISING_SLOWLY,
+    *("date_trunc", "time_bucket", "last_day", "epoch", "epoch_ms", "epoch_us", "julian"),
+    *("to_timestamp", "floor", "ceil", "trunc", "round"),
 )
 """The functions that never fall as their argument rises, and have no limit."""
 _MONOTONIC: Final = (*ORDERINGS, "+", "-", "*", "negate", "date_diff", "greatest", "least", "not")
@@ -49,6 +53,8 @@ def rule_of(call: Call) -> Rule | None:
         return _if_apart
     if fields := period_fields(call):
         return partial(_within_period, fields)
+    if is_fixed_part(call):
+        return _at_corners
     if name == "timezone":
         return partial(_shifted, 1)
     if name in ("+", "-") and "months" in kinds:
@@ -57,6 +63,14 @@ def rule_of(call: Call) -> Rule | None:
     if name in ("/", "//", "round"):
         return None if any(map(reads_clock, call.args[1:])) else _at_corners
     return _at_corners if name in (*_MONOTONIC, *RISING) or keeps_order(call) else None
+
+
+def is_fixed_part(call: Call) -> bool:
+    """Whether it takes a part that is the same for all times of a view.
+
+    With two arguments, `timezone` is AT TIME ZONE instead.
+    """
+    return call.name in ("era", *ZONE_PARTS) and len(call.args) == 1
 
 
 def keeps_order(call: Call) -> bool:

@@ -16,7 +16,15 @@ from flowlog.views.expressions.times import LENGTHS
 from flowlog.views.expressions.tree import IMPLICIT_CAST
 from flowlog.views.terms import is_call
 
-from .ranges import ORDERINGS, RISING, keeps_order, period_fields, rule_of
+from .ranges import (
+    ORDERINGS,
+    RISING,
+    RISING_SLOWLY,
+    is_fixed_part,
+    keeps_order,
+    period_fields,
+    rule_of,
+)
 
 _SECOND: Final = timedelta(seconds=1)
 _MINUTE: Final = timedelta(minutes=1)
@@ -54,12 +62,8 @@ def _is_restless(expr: Expr) -> bool:
         return "second" in value_of(expr.args[0])
     if expr.name == "time_bucket":
         return isinstance(width := value_of(expr.args[0]), timedelta) and width < _MINUTE
-    is_coarse = expr.type.kind in ("boolean", "date") or expr.name in (
-        "year",
-        "isoyear",
-        "whole days",
-    )
-    return not (is_coarse or period_fields(expr))
+    is_coarse = expr.type.kind in ("boolean", "date") or expr.name in RISING_SLOWLY
+    return not (is_coarse or is_fixed_part(expr) or period_fields(expr))
 
 
 def _too_fast(expr: Expr) -> UnsupportedSqlError:
@@ -95,7 +99,7 @@ def _trend(expr: Expr) -> int | None:
     if expr == NOW or not reads_clock(expr):
         return int(expr == NOW)
     assert isinstance(expr, Call), expr
-    if rule_of(expr) is None:
+    if rule_of(expr) is None or is_fixed_part(expr):
         return None
     trends = list(map(_trend, expr.args))
     if expr.name in ("+", "timezone", *RISING) or keeps_order(expr):

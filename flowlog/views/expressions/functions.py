@@ -135,8 +135,11 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("*", "bigint months -> months", "{0} * {1}"),
     *((part, f"{kind} -> bigint", code) for part, code in times.PARTS.items() for kind in ("date", "T")),
     *((part, f"{kind} -> bigint", code) for part, code in times.CLOCK_PARTS.items() for kind in ("T", "time")),
+    *((part, f"{kind} -> bigint", "0") for part in times.ZONE_PARTS for kind in ("T", "time")),
+    ("julian", "T -> double", times.julian_day),
     ("epoch", "T -> double", times.epoch),
     ("epoch", "interval -> double", "{0}.total_seconds()"),
+    ("epoch", "time -> double", times.seconds_of_day),
     ("epoch_ms", "T -> bigint", times.epoch_ms),
     ("epoch_ms", "bigint -> timestamp", "times.EPOCH + times.MILLISECOND * {0}"),
     ("epoch_us", "T -> bigint", "times.since_epoch({0}) // times.MICROSECOND"),
@@ -183,16 +186,20 @@ def _forms() -> dict[str, list[Form]]:
     return forms
 
 
-def _days_between(name: str, args: Sequence[Expr]) -> Expr | None:
-    """The rule for `day()` of the difference of two times.
+def _part_of_difference(name: str, args: Sequence[Expr]) -> Expr | None:
+    """The rule for `day()` and the other parts of the difference of two times.
 
     Other intervals are left out: to DuckDB, `interval 36 hours` has no days.
     """
     [length] = args
     if not (isinstance(length, Call) and (length.name, length.type.kind) == ("-", "interval")):
         return None
-    days = Function("whole days", times.whole_days, "day({0})").of(args, BIGINT)
-    return days if length.args[1].type.kind in MOMENTS else None
+    if length.args[1].type.kind not in MOMENTS:
+        return None
+    if name == "day":
+        return Function("whole days", times.whole_days, "day({0})").of(args, BIGINT)
+    part = Function(f"{name} of a difference", times.DIFFERENCE_PARTS[name], f"{name}({{0}})")
+    return part.of(args, BIGINT)
 
 
 def part_of_age(part: str, end: Expr, start: Expr) -> Expr:
@@ -206,7 +213,7 @@ def part_of_age(part: str, end: Expr, start: Expr) -> Expr:
 FORMS: Final = _forms()
 _RULES: Final[dict[str, tuple[Rule, Sequence[int]]]] = {
     **RULES,
-    "day": (_days_between, [1]),
+    **dict.fromkeys(("day", *times.DIFFERENCE_PARTS), (_part_of_difference, [1])),
     **dict.fromkeys(("strptime", "try_strptime"), (strptime, [2])),
 }
 
@@ -229,8 +236,9 @@ def call(name: str, *args: Expr) -> Expr:
         and args[0].type.kind == "varchar"
     ):
         unit = times.unit_named(fixed(args[0], f"the unit of {name}"))
-        if name == "date_part" and unit not in (*times.PARTS, *times.CLOCK_PARTS, "epoch"):
-            raise UnsupportedSqlError(f"views cannot extract {unit}")
+        if name == "date_part" and unit not in times.ALL_PARTS:
+            hint = f"use {', '.join(times.ALL_PARTS)}"
+            raise UnsupportedSqlError(f"a time has no part {unit!r}", hint=hint)
         if name == "date_part":
             name = unit
             args = args[1:]

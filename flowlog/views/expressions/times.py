@@ -37,6 +37,9 @@ PARTS: Final = {
     "dayofyear": "{0}.timetuple().tm_yday",
     "yearweek": "{0}.isocalendar()[0] * 100 + {0}.isocalendar()[1]",
     "decade": "{0}.year // 10",
+    "century": "({0}.year + 99) // 100",
+    "millennium": "({0}.year + 999) // 1000",
+    "era": "int({0}.year > 0)",
 }
 CLOCK_PARTS: Final = {
     "hour": "{0}.hour",
@@ -45,7 +48,28 @@ CLOCK_PARTS: Final = {
     "millisecond": "{0}.second * 1000 + {0}.microsecond // 1000",
     "microsecond": "{0}.second * 1000000 + {0}.microsecond",
 }
+ZONE_PARTS: Final = ("timezone", "timezone_hour", "timezone_minute")
+"""The parts of the offset from UTC, which is always 0 in a view."""
+ALL_PARTS: Final = (*PARTS, *CLOCK_PARTS, *ZONE_PARTS, "epoch", "julian")
+DIFFERENCE_PARTS: Final = {
+    # The difference of two times has days and less, but no months.
+    **dict.fromkeys(("millennium", "century", "decade", "year", "month"), "0"),
+    "quarter": "1",
+    "hour": "times.units_within({0}, 'hour', 'day')",
+    "minute": "times.units_within({0}, 'minute', 'hour')",
+    "second": "times.units_within({0}, 'second', 'minute')",
+    "millisecond": "times.units_within({0}, 'millisecond', 'minute')",
+    "microsecond": "times.units_within({0}, 'microsecond', 'minute')",
+}
+_JULIAN_DAYS_BEFORE_YEAR_1: Final = 1_721_425
 _SHORT_UNITS: Final = {
+    "mil": "millennium",
+    "millennia": "millennium",
+    "millenium": "millennium",
+    "c": "century",
+    "cent": "century",
+    "centuries": "century",
+    "dec": "decade",
     "y": "year",
     "yr": "year",
     "mon": "month",
@@ -59,8 +83,11 @@ _SHORT_UNITS: Final = {
     "sec": "second",
     "ms": "millisecond",
     "msec": "millisecond",
+    "msecond": "millisecond",
     "us": "microsecond",
     "usec": "microsecond",
+    "usecond": "microsecond",
+    "jd": "julian",
     "dow": "dayofweek",
     "weekday": "dayofweek",
     "doy": "dayofyear",
@@ -107,6 +134,16 @@ def epoch(moment: datetime) -> float:
     """
     micros = since_epoch(moment) // MICROSECOND
     return micros // 1000 / 1000 + micros % 1000 / 1e6 if moment.tzinfo else micros / 1e6
+
+
+def seconds_of_day(clock: time) -> float:
+    return epoch(datetime.combine(EPOCH, clock))
+
+
+def julian_day(moment: datetime) -> float:
+    """The Julian day with its fraction. DuckDB begins it at midnight, and not at noon."""
+    day = LENGTHS["day"]
+    return moment.toordinal() + _JULIAN_DAYS_BEFORE_YEAR_1 + since_epoch(moment) % day / day
 
 
 def epoch_ms(moment: datetime) -> int:
@@ -194,6 +231,12 @@ def whole_units(unit: str, start: datetime, end: datetime) -> int:
 def whole_days(length: timedelta) -> int:
     """The whole days in an interval, rounded towards zero as DuckDB does."""
     return length.days if length.days >= 0 else -(-length).days
+
+
+def units_within(length: timedelta, unit: str, larger_unit: str) -> int:
+    """The whole units that an interval has beyond its whole larger units, with its sign."""
+    count = abs(length) % LENGTHS[larger_unit] // LENGTHS[unit]
+    return count if length.days >= 0 else -count
 
 
 def _zone(name: str) -> ZoneInfo:
