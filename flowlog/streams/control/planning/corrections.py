@@ -171,6 +171,8 @@ def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> Earl
         and not is_removed
         and (old.form, old.columns) == (new.form, new.columns)
         and old.type_id in ("", new.type_id)
+        # A view's query and its rounding decide which row a state gives.
+        and (node.in_view is None or old.wiring == new.wiring)
     )
     return EarlierTable(
         changelog,
