@@ -30,6 +30,7 @@ from .building.results import add_result
 from .building.values import RowType
 from .building.windows import add_open_windows
 from .expressions import Call, Functions, UnsupportedSqlError
+from .expressions.rounding import new_rounding
 from .over_plan import TableOver
 from .plan import Query, Scan
 from .plan_text import plan_text
@@ -74,7 +75,7 @@ def add_view(
 
     def add_steps(find: Find, *, may_sort: bool = True) -> tuple[Node, list[Node]]:
         builder = Builder(app, name, keep_streams=keep_streams, has_grace=has_grace)
-        with _naming(name), _new_steps(app) as added:
+        with _naming(name), _new_steps(app) as added, new_rounding() as rounding:
             query = plan_of(app, sql, by_name, timing, find)
             if not may_sort and any(isinstance(node, TableOver) for node in query.plan.walk()):
                 raise UnsupportedSqlError("an OVER does not go by event time", hint="")
@@ -93,6 +94,7 @@ def add_view(
                 causes=causes_of(query.plan),
                 empty_row=empty_row_of(query),
                 has_grace=has_grace,
+                rounding=rounding,
                 only_reads=all(column.type.is_ordered for column in query.columns),
             )
             for step in steps:

@@ -398,6 +398,6 @@ def test_sort_bytes_give_the_order_of_duckdb() -> None:
         assert ours == [at for (at,) in connection.execute(sql).fetchall()], sql
 
 
-def test_a_halfway_double_is_rounded_as_in_stored_rows() -> None:
-    """DuckDB gives 29.41. With that, a view could not retract a row that it has stored as 29.42."""
-    assert evaluate("round(value, 2)", 29.415) == 29.42
+def test_a_halfway_double_is_rounded_as_in_duckdb() -> None:
+    """For the views that have stored it as 29.42, see `test_rounding.py`."""
+    assert evaluate("round(value, 2)", 29.415) == 29.41

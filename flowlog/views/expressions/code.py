@@ -23,6 +23,7 @@ from flowlog.streams.column_functions import PURE_SOURCE
 from . import numbers, texts, times
 from .declared import DeclaredColumn, columns_of
 from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
+from .rounding import depends_on_rounding
 from .sql_types import MOMENTS
 from .tree import Call, Column, Constant, Expr
 
@@ -196,7 +197,9 @@ class _Writer:
         return self.value(expr).code
 
     def value(self, expr: Expr) -> _Value:
-        if isinstance(expr, Constant) or (self._folds and is_constant(expr)):
+        if isinstance(expr, Constant) or (
+            self._folds and is_constant(expr) and not depends_on_rounding(expr)
+        ):
             with suppress(SqlValueError):  # It fails only for the rows that reach it.
                 value = value_of(expr)
                 return _Value(self.bind(value), value is None)

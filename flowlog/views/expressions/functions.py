@@ -13,6 +13,7 @@ from . import numbers, texts, times
 from .casts import implicit, is_text_literal, widens
 from .errors import USE_PYTHON, UnsupportedSqlError
 from .operators import RULES, Rule, fixed, infix
+from .rounding import round_function
 from .sql_types import BIGINT, MOMENTS, SqlType
 from .time_formats import strptime
 from .tree import Call, Expr, Function, constant
@@ -279,6 +280,8 @@ def _takes(name: str, form: Form, args: Sequence[Expr]) -> bool:
 
 def _apply(name: str, form: Form, args: Sequence[Expr]) -> Expr:
     args = [implicit(arg, kind) for arg, kind in zip(args, form.takes, strict=True)]
+    if name == "round" and len(args) == 2:
+        return round_function(form.code).of(args, form.gives)
     if not form.constants:
         return (Function if name.isidentifier() else infix)(name, form.code).of(args, form.gives)
     bound = form.code(

@@ -23,6 +23,8 @@ _NOT_FINITE: Final = re.compile(r"[+-]?(nan|inf|infinity)", re.IGNORECASE)
 _OTHER_BASE: Final = re.compile(r"0[xX][0-9a-fA-F]+|0[bB][01]+")
 SPACES: Final = " \t\n\v\f\r"
 _SINGLE: Final = struct.Struct("<f")
+_EXACT_POWER_MAX: Final = 22
+"""The greatest power of ten that a double holds exactly."""
 
 
 def overflow(value: Any, type_name: str) -> NoReturn:
@@ -85,8 +87,17 @@ def _nearest(x: float) -> float:
     return copysign(below + (fraction >= 0.5), x)
 
 
-def round_float(x: float, digits: int = 0) -> float:
+def round_float(x: float, digits: int = 0, *, is_exact: bool = True) -> float:
+    """Round to so many decimal digits. Halves go away from zero.
+
+    The double 29.415 is a little less than that, although its product with 100 is 2941.5. It becomes
+    29.41 if `is_exact`, as in DuckDB, and else 29.42.
+    """
     factor = power(10.0, abs(digits))
+    if is_exact and 0 < digits <= _EXACT_POWER_MAX and (scaled := abs(x) * factor) % 1 == 0.5:
+        numerator, denominator = abs(x).as_integer_ratio()
+        if 2 * numerator * 10**digits < int(2 * scaled) * denominator:
+            return copysign((scaled - 0.5) / factor, x)
     if digits < 0 and factor == inf and isfinite(x):
         return 0.0
     rounded = _nearest(x / factor) * factor if digits < 0 else _nearest(x * factor) / factor
@@ -237,8 +248,8 @@ def single_as_text(x: float) -> str:
     return str(x)
 
 
-def round_single(x: float, digits: int = 0) -> float:
-    rounded = single(round_float(x, digits))
+def round_single(x: float, digits: int = 0, *, is_exact: bool = True) -> float:
+    rounded = single(round_float(x, digits, is_exact=is_exact))
     return rounded if isfinite(rounded) else x
 
 

@@ -16,6 +16,7 @@ from . import numbers, texts
 from .casts import checked, common_type, digits_of, implicit, unified
 from .code import is_constant, value_of
 from .errors import SqlValueError, UnsupportedSqlError
+from .rounding import depends_on_rounding
 from .sql_types import BIGINT, BOOLEAN, DECIMAL, DOUBLE, VARCHAR, SqlType, quoted
 from .tree import Call, Constant, Expr, Function, constant
 
@@ -113,7 +114,10 @@ def _in(name: str, args: Args) -> Expr:
     with suppress(SqlValueError):
         values = frozenset(value_of(choice) if is_constant(choice) else None for choice in choices)
         if all(value is not None and value == value for value in values):
-            function = Function(name, "{0} in {k}", _in_text, values, is_operator=True)
+            members = "{k}"
+            if any(map(depends_on_rounding, choices)):
+                members = "[" + ", ".join(f"{{{index}}}" for index in range(1, len(args))) + "]"
+            function = Function(name, "{0} in " + members, _in_text, values, is_operator=True)
             return function.of(args, BOOLEAN)
     return _logic("or", [_compare("=", [tested, choice]) for choice in choices])
 

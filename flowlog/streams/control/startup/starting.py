@@ -30,12 +30,13 @@ from flowlog.streams.control.planning.change_plan import doubts, problems
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
 from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
-from flowlog.streams.refusals import offsets_moved
+from flowlog.streams.refusals import offsets_moved, rebuild_command
 from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .key_spelling import choose_spelling, keep_first_spelling
 from .upgrade import upgrade
+from .view_rounding import choose_rounding, inexact_views
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
@@ -83,6 +84,15 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     report_deleted_input(admin, topology, inventory)
     report_expired_deletes(admin, topology, inventory)
     report_empty_returned_sinks(admin, topology, inventory)
+    if views := inexact_views(topology):
+        log.warning(
+            "%s: round() of floats in %s works as in the earlier release that stored the rows, and"
+            " its last digit may differ from DuckDB's. To change that, raise version= and run: %s%s",
+            app,
+            ", ".join(views),
+            rebuild_command(views),
+            option,
+        )
     if inventory.unused_topics:
         log.warning(
             "%s: no step uses these topics any more; unless another app does, delete them:"
@@ -96,6 +106,7 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
 def _inventory(admin: Admin, topology: Topology) -> Inventory:
     inventory = take_inventory(admin, topology.app, topology)
     choose_spelling(admin, topology, inventory)
+    choose_rounding(admin, topology, inventory)
     return inventory
 
 

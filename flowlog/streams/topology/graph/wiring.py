@@ -81,6 +81,13 @@ class ViewSql(Fact):
     digest: str
 
 
+@dataclass(frozen=True)
+class ExactRounding(Fact):
+    """The store's view rounds floats as DuckDB does, which releases up to 0.4.0 cannot."""
+
+    form = "the exact rounding of floats"
+
+
 # Folds and steps with state
 
 

@@ -183,7 +183,7 @@ def wiring_of(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
     for node in sub_topology.stores:
         facts = [
             *node.wiring_facts(delays_ms[node]),
-            *([node.in_view.fact] if node.in_view else []),
+            *(node.in_view.facts if node.in_view else []),
         ]
         texts[node.name] = tuple(sorted({fact.text for fact in facts}))
     return texts

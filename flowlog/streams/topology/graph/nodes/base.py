@@ -90,6 +90,23 @@ class RecordNeeds:
         return None
 
 
+@dataclass(eq=False)
+class ViewRounding:
+    """How one SQL view rounds floats to decimal digits. All its steps share this object.
+
+    A row must be retracted as it was added. So before a worker processes any, `choose_rounding`
+    switches a view with state of a release up to 0.4.0 to the rounding of those releases.
+
+    is_exact: it rounds as DuckDB does.
+    is_used: its query rounds floats.
+    """
+
+    is_exact: bool = True
+    is_used: bool = False
+
+    undigested_fields = ("is_exact",)  # The worker's choice is no edit of the code.
+
+
 @dataclass(frozen=True, slots=True)
 class ViewPart:
     """What a step is in an SQL view. Its functions are generated, so changes are judged by this instead.
@@ -119,10 +136,18 @@ class ViewPart:
     has_grace: bool = False
     may_fail: bool = False
     only_reads: bool = False
+    rounding: ViewRounding = field(default_factory=ViewRounding)
+
+    @property
+    def facts(self) -> list[wiring.Fact]:
+        """What the state of its stores depends on."""
+        if self.rounding.is_used and self.rounding.is_exact:
+            return [self.fact, wiring.ExactRounding()]
+        return [self.fact]
 
     @property
     def fact(self) -> wiring.ViewSql:
-        """What the state of its stores depends on."""
+        """The fact that stands for its query."""
         return wiring.ViewSql(self.view, sha256(self.plan.encode()).hexdigest()[:12])
 
 
