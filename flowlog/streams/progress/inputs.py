@@ -212,6 +212,10 @@ class InputTopic:
         """The least event time of messages written before `written_s` that may still arrive."""
         return EVERYTHING if self.progress.complete_s >= written_s else -EVERYTHING
 
+    def own_end_ms(self, written_s: float) -> int:
+        """The event time from which its messages wait for earlier ones of the same topic."""
+        return EVERYTHING
+
     @property
     def ready_count(self) -> int:
         """How many buffered messages are ready to process."""
@@ -386,7 +390,7 @@ class Inputs:
         Only messages from before `written_s` are waited for. On equal timestamps, the topic listed
         earlier goes first.
         """
-        end_ms = first.until_ms(written_s) + 1 if first.is_sorted else EVERYTHING
+        end_ms = first.own_end_ms(written_s)
         awaited, is_before = first, 0
         for topic in self.topics:
             if topic is first:

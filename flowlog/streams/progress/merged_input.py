@@ -47,6 +47,7 @@ class MergedInput(InputTopic):
         "_carried_ms",
         "_done",
         "_end_offset",
+        "_has_independent_writers",
         "_last",
         "_next_offset",
         "_rows",
@@ -71,6 +72,7 @@ class MergedInput(InputTopic):
         is_table: bool,
         offset: int,
         done: str,
+        has_independent_writers: bool = False,
     ) -> None:
         """Resume from a commit.
 
@@ -79,6 +81,7 @@ class MergedInput(InputTopic):
             arrival_s: see `Timing`.
             offset: at or before the first unprocessed offset.
             done: the result of `pack_done`.
+            has_independent_writers: see `ReadTopic`. The order against other topics is still kept.
         """
         super().__init__(name, lambda message: 0, is_table=is_table)
         self.received = Writers(writers.count, writers.absent)
@@ -89,6 +92,7 @@ class MergedInput(InputTopic):
         self.has_overflowed = False
         """Set when the buffer was too full to hold messages for slow writers."""
         self._arrival_s = arrival_s
+        self._has_independent_writers = has_independent_writers
         self._arrivals: deque[tuple[float, tuple[Any, int]]] = deque()
         """Times, each with the place of the last row that comes from input written by then."""
         self._rows = self._new_rows()
@@ -228,6 +232,9 @@ class MergedInput(InputTopic):
 
     def until_ms(self, written_s: float) -> int:
         return EVERYTHING if len(self) > self._held_max else self._sent_until_ms(written_s)
+
+    def own_end_ms(self, written_s: float) -> int:
+        return EVERYTHING if self._has_independent_writers else self.until_ms(written_s) + 1
 
     def _sent_until_ms(self, written_s: float) -> int:
         self.awaited_writers, unknown, next_ms = self.commits.in_flight(

@@ -43,6 +43,7 @@ class ReadTopic:
     writer_inputs: by sub-topology of its writers, the topics whose records reach it.
     is_sorted: its records are processed in timestamp order.
     has_equal_writers: all are tasks of one sub-topology, so those that are ahead can wait.
+    has_independent_writers: no writer's records wait for the earlier ones of another writer.
     """
 
     name: str
@@ -53,6 +54,7 @@ class ReadTopic:
     has_equal_writers: bool
     is_in_loop: bool
     backdating: Backdating | None = None
+    has_independent_writers: bool = False
 
 
 @dataclass(frozen=True, slots=True)

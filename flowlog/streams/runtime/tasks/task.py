@@ -383,6 +383,7 @@ class Task:
         options: Any = {"is_table": input_plan.is_table, "offset": offset, "done": done}
         options["arrival_s"] = plan.timing.arrival_s
         if source.route is None:
+            options["has_independent_writers"] = plan.reads[name].has_independent_writers
             return MergedInput(*writers, **options)
         origin = source.node.topic.name, position.routed.get(name, {})
         options["checks_order"] = checks_key_order(self._topology, source)

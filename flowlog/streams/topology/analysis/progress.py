@@ -26,6 +26,7 @@ from flowlog.streams.topology.topology import (
 )
 
 from .delays import backdated_ms, holders, is_awaited, outlasts_silence
+from .joined_rows import has_independent_writers
 from .loops import inputs_behind, waiting_pairs
 from .used_fields import time_fields
 from .watched_writers import writer_inputs
@@ -116,6 +117,7 @@ def _read(
         has_equal_writers=len(topology.writers_of(name)) == 1,
         is_in_loop=topology.is_in_loop(name),
         backdating=_backdating(topology, name),
+        has_independent_writers=has_independent_writers(topology, name),
     )
 
 
