@@ -9,18 +9,21 @@ unless the join becomes one of `total_filters`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
-from flowlog.views.expressions import Column, Expr, constant, value_of
+from flowlog.views.expressions import Column, Expr, constant, remembered, value_of
 from flowlog.views.expressions.lists import is_calendar
 from flowlog.views.expressions.sql_types import BOOLEAN, SqlType
 from flowlog.views.plan import FEW_ROWS, ONE_KEY, Aggregate, Filter, Join, Mapped, Plan, Unnested
 from flowlog.views.terms import by_ref, inlined, is_call, refs
 
 
-def on_one_key(join: Join, conditions: Sequence[Expr]) -> Join | None:
-    """The join with these conditions; None if both sides may have many rows."""
+def on_one_key(join: Join, conditions: Sequence[Expr], *, takes_bands: bool = True) -> Join | None:
+    """The join with these conditions; None if both sides may have many rows.
+
+    `takes_bands`: a table that is joined by BETWEEN counts as small.
+    """
     if not join.has_pairs and refs(conditions).isdisjoint(join.right.refs):
         # It only matters whether the right side has a row.
         any_row = Aggregate(join.right, ((Column("any row", BOOLEAN), constant(True)),))
@@ -29,10 +32,9 @@ def on_one_key(join: Join, conditions: Sequence[Expr]) -> Join | None:
     # Without a condition, each pair that a change visits is a row of the result.
     is_grid = all(groups) and not conditions
     has_periods = any(keys and all(map(_is_period, keys)) for keys in groups)
+    has_bands = takes_bands and is_band_join(join.left, join.right, conditions)
     has_few_rows = any(side.most_rows <= FEW_ROWS for side in join.inputs)
-    if not (
-        has_few_rows or is_grid or has_periods or is_band_join(join.left, join.right, conditions)
-    ):
+    if not (has_few_rows or is_grid or has_periods or has_bands):
         return None
     return replace(join, equal=ONE_KEY, conditions=tuple(dict.fromkeys(conditions)))
 
@@ -41,7 +43,7 @@ def is_band_join(left: Plan, right: Plan, conditions: Sequence[Expr]) -> bool:
     """Whether a side is a table, and the conditions bound one side by the other at both ends."""
     if all(side.only_grows or side.streams for side in (left, right)):
         return False
-    bounds = list(_bounds_in(conditions))
+    bounds = [bound for condition in conditions for bound in _bounds_in(condition)]
 
     def is_below(lower: Plan, upper: Plan) -> bool:
         return any(_reads_only(less, lower) and _reads_only(more, upper) for less, more in bounds)
@@ -49,18 +51,19 @@ def is_band_join(left: Plan, right: Plan, conditions: Sequence[Expr]) -> bool:
     return is_below(left, right) and is_below(right, left)
 
 
-def _bounds_in(conditions: Sequence[Expr]) -> Iterator[tuple[Expr, Expr]]:
+@remembered
+def _bounds_in(condition: Expr) -> set[tuple[Expr, Expr]]:
     """The lesser and the greater value of each comparison.
 
     Those within an OR count too, for a band with an open end: `high is null or price < high`.
     """
-    for condition in conditions:
-        if is_call(condition, "and", "or"):
-            yield from _bounds_in(condition.args)
-        elif is_call(condition, "<", "<="):
-            yield condition.args[0], condition.args[1]
-        elif is_call(condition, ">", ">="):
-            yield condition.args[1], condition.args[0]
+    if is_call(condition, "and", "or"):
+        return {bound for part in condition.args for bound in _bounds_in(part)}
+    if is_call(condition, "<", "<="):
+        return {(condition.args[0], condition.args[1])}
+    if is_call(condition, ">", ">="):
+        return {(condition.args[1], condition.args[0])}
+    return set()
 
 
 def _reads_only(value: Expr, side: Plan) -> bool:

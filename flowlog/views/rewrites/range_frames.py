@@ -35,7 +35,9 @@ def with_range_frames_joined(plan: Plan, namer: Namer) -> Plan:
         inside = _is_in_frame(keys[-1][0], plan.order[0], span)
         pairs = Join(Aggregate(rows, keys), rows, "inner", (inside,), origin=plan.origin)
         equal = tuple(pair[::-1] for pair in _equal(keys[:-1]))
-        frames = replace(pairs, equal=equal) if equal else on_one_key(pairs, [inside])
+        frames = (
+            replace(pairs, equal=equal) if equal else on_one_key(pairs, [inside], takes_bands=False)
+        )
         if frames is None:
             return plan
         results = tuple(
