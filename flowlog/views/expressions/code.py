@@ -27,6 +27,7 @@ from . import numbers, texts, times
 from .declared import DeclaredColumn, columns_of
 from .errors import SqlLimitError, SqlValueError, nested_too_deeply
 from .repeats import Repeats
+from .rounding import depends_on_rounding
 from .sql_types import MOMENTS
 from .tree import Call, Column, Constant, Expr, remembered
 
@@ -236,7 +237,8 @@ class _Writer:
         return _Value(f"(compute_{name}() if {name} is UNSET else {name})", value.nullable)
 
     def _new_value(self, expr: Expr) -> _Value:
-        if isinstance(expr, Constant) or (self._folds and is_constant(expr)):
+        can_fold = self._folds and is_constant(expr) and not depends_on_rounding(expr)
+        if isinstance(expr, Constant) or can_fold:
             with suppress(SqlValueError):  # It fails only for the rows that reach it.
                 value = value_of(expr)
                 return _Value(self.bind(value), value is None)
