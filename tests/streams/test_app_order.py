@@ -602,6 +602,12 @@ def test_the_worker_says_once_that_a_step_gets_records_out_of_order(declare, rem
     assert remedy in warning
 
 
+@pytest.mark.parametrize(("behind_ms", "grace"), [(20_000, "1m"), (3_120_000, "53m")])
+def test_the_suggested_grace_is_longer_than_the_delay(behind_ms, grace, caplog):
+    [warning] = warnings_of(caplog, with_state, [behind_ms, 0], keys="a")
+    assert f'.in_order(grace="{grace}"' in warning
+
+
 @pytest.mark.parametrize("declare", [with_state, with_fold, with_agg, with_table])
 def test_records_that_are_in_order_for_each_key_get_no_warning(declare, caplog):
     assert warnings_of(caplog, declare, [50, 0, 50, 1, 51, 1], keys="ad") == []

@@ -54,8 +54,9 @@ class OrderWatch:
 
     def _report(self, behind_ms: int) -> None:
         self._latest_ms.clear()
+        remedy = self._remedy.replace("{grace}", f"{behind_ms // 60_000 + 1}m")
         self._findings[self._step] = text = (
             f"{self._step} got a record after one of the same key that is {behind_ms / 1000:g} s"
-            f" later. If its results depend on the order of event time, {self._remedy}"
+            f" later. If its results depend on the order of event time, {remedy}"
         )
         log.warning("%s", text)

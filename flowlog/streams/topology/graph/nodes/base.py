@@ -59,8 +59,8 @@ from .facts import CodeFacts, EventFacts, FoldFacts, KeyingFacts, PairingFacts, 
 from .step_context import StepContext
 
 _TIMELESS: Final = TimeFacts()
-SORT_FIRST: Final = 'put .in_order(grace="1m", name="...") before it, after any by'
-"""See `Node.order_remedy`."""
+SORT_FIRST: Final = 'put .in_order(grace="{grace}", name="...") before it, after any by'
+"""See `Node.order_remedy`. `OrderWatch` fills in the grace."""
 
 
 @dataclass(frozen=True, slots=True)
