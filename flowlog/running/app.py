@@ -90,6 +90,7 @@ class App(DeclaredApp):
         keep_streams: bool = False,
         on_error: OnError | None = None,
         backfill: bool = False,
+        partitioned: bool = False,
         grace: Duration | None = None,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
@@ -108,6 +109,7 @@ class App(DeclaredApp):
         keep_streams: bool = False,
         on_error: OnError | None = None,
         backfill: bool = False,
+        partitioned: bool = False,
         grace: Duration | None = None,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
@@ -125,6 +127,7 @@ class App(DeclaredApp):
         keep_streams: bool = False,
         on_error: OnError | None = None,
         backfill: bool = False,
+        partitioned: bool = False,
         grace: Duration | None = None,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
@@ -150,6 +153,8 @@ class App(DeclaredApp):
             keep_streams: allow a store to keep every record of a stream forever, as a join has to.
             on_error: for a row whose expression fails; the app's policy unless given.
             backfill: if the view is added to an app that has run, it begins with the existing input.
+            partitioned: spread the view over the workers, if it outgrows one core. While input flows, it
+                may then show rows that were never true.
             grace: how late a record may come. With it, groups by buckets of event time are windows that
                 close, and joins with bounds on event time forget old records. OVER and ASOF JOIN need it.
             late: the topic for late records. Without it they are dropped, counted and logged.
@@ -174,6 +179,7 @@ class App(DeclaredApp):
             keep_streams=keep_streams,
             on_error=on_error,
             backfill=backfill,
+            partitioned=partitioned,
             timing=Timing(grace, late, idle_close, history, emit, retention),
         )
 

@@ -30,6 +30,7 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.connectors.clearing import DraftLostError
 from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.control.commands.recompute.code_record import CodeRecord
+from flowlog.streams.control.logs.stored_views import with_view_plans
 from flowlog.streams.control.resources.letters import open_letters
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.ports import Admin
@@ -108,7 +109,7 @@ class Run:
         self._topology, self._consent, self._files = app.topology(), consent, files
         self._worker: Worker | None = None
         self._data: DataRun | None = None
-        self._counts = RunCounts(app.topology())
+        self._counts = RunCounts()
 
     def read_count(self) -> int:
         """How many records the sources have read so far. Any thread may ask."""
@@ -148,7 +149,8 @@ class Run:
                 self._data.note_finished()
             if not (self._is_whole or summary.failed):
                 _warn_of_open_letters(admin, self._topology)
-            tables = self._results.keep(self._app.topology(), settings, own.state_dir)
+            topology = with_view_plans(admin, self._app.topology())
+            tables = self._results.keep(topology, settings, own.state_dir)
             return summary._with_tables(tables)
 
     @contextmanager

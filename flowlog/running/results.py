@@ -301,9 +301,7 @@ class _ClosedStores:
         self, state_dir: Path, topology: Topology, stores: Mapping[str, Mapping[int, Store]]
     ) -> None:
         self._folder = state_dir.absolute() / topology.app
-        self._neighbors = [
-            [store.name for store in part.stores] for part in topology.sub_topologies
-        ]
+        self._neighbors = topology.store_groups()
         self._positions = {
             name: {partition: store.position() for partition, store in parts.items()}
             for name, parts in stores.items()

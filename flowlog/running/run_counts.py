@@ -12,7 +12,6 @@ from itertools import product
 from flowlog.streams.losses import MEANINGS
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.worker import Worker
-from flowlog.streams.topology.topology import Topology
 
 from .summary import RunSummary
 
@@ -33,13 +32,14 @@ class RunCounts:
     A run has several workers if it finds out only on its way that it has to recompute.
     """
 
-    def __init__(self, topology: Topology) -> None:
-        self._own = {topic.name for topic in topology.internal_topics}
+    def __init__(self) -> None:
+        self._own: set[str] = set()
         self._of_steps = defaultdict[str, Counter[str]](Counter)
         self._of_sources = defaultdict[str, Counter[str]](Counter)
 
     def add(self, worker: Worker, losses: Counter[str]) -> None:
         """Add the counts of a worker that has stopped."""
+        self._own.update(topic.name for topic in worker.last_topology.internal_topics)
         self._of_steps["losses"] += losses
         for task in worker.counters.snapshot().values():
             self._of_steps["read"].update(task.topics)

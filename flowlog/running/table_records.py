@@ -13,7 +13,7 @@ it adds the rows that have changed, as JSON, to the store's key space for indexe
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing
 from itertools import islice
 from operator import itemgetter
@@ -135,10 +135,11 @@ class TableRecorder:
     Give it each store that the worker opens.
     """
 
-    def __init__(self, folder: DataFolder, topology: Topology) -> None:
+    def __init__(self, folder: DataFolder, topology: Callable[[], Topology]) -> None:
+        """`topology` returns the worker's, which says what stores share a database once it opens them."""
         self._folder, self._topology = folder, topology
         self._nodes = {
-            node.name: node for _, node in topology.tables() if node.name == node.public_name
+            node.name: node for _, node in topology().tables() if node.name == node.public_name
         }
         self._is_written = False
         if not self._nodes:
@@ -159,15 +160,16 @@ class TableRecorder:
             store.watcher = _ShownRows(node, store)
 
     def _write(self) -> None:
+        topology = self._topology()
         tables = [
             _record_of(node, [store.name for store in part.stores])
-            for part, node in self._topology.tables()
+            for part, node in topology.tables()
             if node.name in self._nodes
         ]
-        path = self._folder.tables_dir / f"{self._topology.app}.json"
+        path = self._folder.tables_dir / f"{topology.app}.json"
         path.parent.mkdir(mode=0o700, exist_ok=True)
         draft = path.with_suffix(".draft")
-        draft.write_bytes(msgspec.json.encode(AppRecord(FORMAT, self._topology.app, tables)))
+        draft.write_bytes(msgspec.json.encode(AppRecord(FORMAT, topology.app, tables)))
         draft.replace(path)
 
 

@@ -30,6 +30,7 @@ from flowlog.streams.queries.local import QueryService
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.topology.analysis.history import check_history_ends
 from flowlog.streams.topology.analysis.single_partition import needless_repartitions
+from flowlog.streams.topology.compile import with_stored_views
 from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.topology import Topology
 
@@ -100,7 +101,8 @@ def _with_histories(topology: Topology) -> Topology:
 
 
 def _with_fewer_topics(app: AppCore, topology: Topology) -> Topology:
-    needless = needless_repartitions(topology)
+    partitioned = with_stored_views(topology, dict.fromkeys(topology.view_plans, False))
+    needless = needless_repartitions(partitioned)
     if not needless:
         return topology
     return replace(app._compile(needless), connectors=topology.connectors)

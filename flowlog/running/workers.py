@@ -75,7 +75,7 @@ def new_worker(
     )
     if own.state_dir is not None and (folder := DataFolder.around(Path(own.state_dir))):
         folder.app_file.write_bytes(os.fsencode(app_argument()))
-        worker.watch_stores(TableRecorder(folder, app.topology()).on_open)
+        worker.watch_stores(TableRecorder(folder, lambda: worker.last_topology).on_open)
     return worker
 
 

@@ -20,6 +20,7 @@ from typing import Final, Literal, get_args
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.checks.topics import prepare_topics
+from flowlog.streams.control.logs.stored_views import with_view_plans
 from flowlog.streams.errors import NotHereError, TableMovingError
 from flowlog.streams.ports import BY_KEY, Admin, CommitRefusedError, OutRow
 from flowlog.streams.queries.local import LocalTables, ReadOptions
@@ -142,7 +143,9 @@ class WorkerSimulation:
         self._runs_connectors = runs_connectors
         self._commands: list[SimulatedCommand] = []
         self.admin = MemoryAdmin(self.cluster)
-        prepare_topics(self.admin, app.topology(), partitions=app.partitions)
+        prepare_topics(
+            self.admin, with_view_plans(self.admin, app.topology()), partitions=app.partitions
+        )
         self.add_version(app)
 
     def add_version(self, app: RunnableApp) -> None:

@@ -61,6 +61,7 @@ def add_view(
     keep_streams: bool,
     on_error: OnError | None,
     backfill: bool,
+    partitioned: bool,
     timing: Timing,
 ) -> Table[Any, Any] | Stream[Any, Any]:
     """Add a view's steps to the app; see `App.view`. A refused view leaves the app as it was."""
@@ -95,6 +96,7 @@ def add_view(
                 causes=causes_of(query.plan),
                 empty_row=empty_row_of(query),
                 has_grace=has_grace,
+                is_partitioned=partitioned,
                 rounding=rounding,
                 only_reads=all(column.type.is_ordered for column in query.columns),
             )

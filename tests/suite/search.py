@@ -30,6 +30,7 @@ SIMULATIONS = {
     "lagging": ("tests.streams.simulation --lagging", 20),
     "lives": ("tests.streams.life", 8),
     "views": ("tests.views.against_duckdb", 20),
+    "busy-views": ("tests.views.every_commit", 10),
     "files": ("tests.e2e.file_story", 1),
 }
 """For each name, a program that takes `--first` and `--seeds`, and the seeds of one round."""

@@ -59,6 +59,8 @@ class Round:
 class Run:
     """A view, and for some seeds a second one that may read it."""
 
+    view_counts = (1, 1, 1, 2)
+
     def __init__(self, seed: object, given: str = "") -> None:
         """`given` replaces the generated queries. It must give each source an alias that begins with x."""
         self.random = random = Random(seed)
@@ -78,7 +80,7 @@ class Run:
     def _draw_queries(self) -> None:
         random = self.random
         queries = Queries(random, has_clock=random.random() < 0.3)
-        for name in ("v1", "v2")[: random.choice((1, 1, 1, 2))]:
+        for name in ("v1", "v2", "v3")[: random.choice(self.view_counts)]:
             depth = random.choice((0, 1, 1, 1, 2)) if name == "v1" else 1
             self.queries[name], columns = queries.query(depth)
             self._floats[name] = [one.sql for one in columns if one.kind == REAL]
@@ -93,10 +95,13 @@ class Run:
 
     def declare(self) -> fl.App:
         app, self.views, self.added = fl.App("app"), {}, {}
+        partitioned = self.random.random() < 0.5  # `every_commit` has more of the gathered ones.
         for name in self.read:
             (app.table if name in TABLES else app.topic)(name, value=Row)
         for name, sql in self.queries.items():
-            view = self.views[name] = app.view(name, sql, keep_streams=True)
+            view = self.views[name] = app.view(
+                name, sql, keep_streams=True, partitioned=partitioned
+            )
             if not isinstance(view, Table):
                 view.to(f"{name}-out")
                 self.added[name] = []
@@ -140,20 +145,25 @@ class Run:
     def _answer(self, view: str, count: int) -> Counter:
         """DuckDB's, after so many rounds."""
         if (view, count) not in self._answers:
-            rows = {name: {} for name in self.read}
-            for name, key, row in (x for one in self.rounds[:count] for x in one.records):
-                if row is None:
-                    rows[name].pop(key, None)
-                else:
-                    rows[name][key if name in TABLES else len(rows[name])] = *astuple(row), key
-            named = [f"{name} as ({_as_sql(held.values())})" for name, held in rows.items()]
-            for name, sql in self.queries.items():
-                named.append(f"{name} as ({_with_doubles(sql, self._floats.get(name))})")
-                if name == view:
-                    break
-            sql = _for_duckdb(f"with {', '.join(named)} from {view}", self.rounds[count - 1].now)
-            self._answers[view, count] = Counter(rows_of(database().sql(sql)))
+            records = [record for past in self.rounds[:count] for record in past.records]
+            self._answers[view, count] = self.answer_for(view, records, self.rounds[count - 1].now)
         return self._answers[view, count]
+
+    def answer_for(self, view: str, records, now: datetime) -> Counter:
+        """DuckDB's, for these records."""
+        rows = {name: {} for name in self.read}
+        for name, key, row in records:
+            if row is None:
+                rows[name].pop(key, None)
+            else:
+                rows[name][key if name in TABLES else len(rows[name])] = *astuple(row), key
+        named = [f"{name} as ({_as_sql(held.values())})" for name, held in rows.items()]
+        for name, sql in self.queries.items():
+            named.append(f"{name} as ({_with_doubles(sql, self._floats.get(name))})")
+            if name == view:
+                break
+        sql = _for_duckdb(f"with {', '.join(named)} from {view}", now)
+        return Counter(rows_of(database().sql(sql)))
 
 
 def _with_doubles(sql: str, floats: list[str] | None) -> str:
@@ -215,14 +225,16 @@ class TimedRun:
         )
 
 
-def run_seed(seed: int, *, show: bool = False, redrawn: Counter[str] | None = None) -> str:
+def run_seed(
+    seed: int, *, show: bool = False, redrawn: Counter[str] | None = None, kind=None
+) -> str:
     """ "rows" if each view ends with some, else "empty". Raises if a view is wrong.
 
-    `redrawn` counts why draws were not run.
+    `redrawn` counts why draws were not run. `kind` replaces `Run` and `TimedRun`.
     """
     redrawn, empty_count = Counter() if redrawn is None else redrawn, 0
     for draw in count():
-        run = (TimedRun if seed % 4 == 3 else Run)(f"{seed}/{draw}")
+        run = (kind or (TimedRun if seed % 4 == 3 else Run))(f"{seed}/{draw}")
         try:
             if (is_empty := run.is_empty()) and (empty_count := empty_count + 1) < DRAWS:
                 redrawn["empty"] += 1
@@ -243,8 +255,8 @@ def run_seed(seed: int, *, show: bool = False, redrawn: Counter[str] | None = No
         return "empty" if is_empty else "rows"
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+def main(kind=None, description=__doc__) -> int:
+    parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--seeds", type=int, default=100)
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument(
@@ -256,7 +268,7 @@ def main() -> int:
     gc.set_threshold(50_000)
     for seed in range(options.first, options.first + options.seeds):
         try:
-            outcomes[run_seed(seed, show=options.show, redrawn=redrawn)] += 1
+            outcomes[run_seed(seed, show=options.show, redrawn=redrawn, kind=kind)] += 1
         except Exception as error:
             if options.show:
                 raise

@@ -57,10 +57,12 @@ def last_count(cluster, topic):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("orders", "joins"), [("table", TWO_JOINS), ("topic", THREE_JOINS)])
-def test_later_joins_do_not_wait_for_the_end_of_the_backlog(orders, joins):
+@pytest.mark.parametrize("partitioned", [True, False])
+def test_later_joins_do_not_wait_for_the_end_of_the_backlog(orders, joins, partitioned):
     app, cluster = shop(orders), MemoryCluster()
-    app.view("single", f"select count(*) as n {ONE_JOIN}", keep_streams=True).to("single-out")
-    app.view("several", f"select count(*) as n {joins}", keep_streams=True).to("several-out")
+    options = {"keep_streams": True, "partitioned": partitioned}
+    app.view("single", f"select count(*) as n {ONE_JOIN}", **options).to("single-out")
+    app.view("several", f"select count(*) as n {joins}", **options).to("several-out")
     prepare_topics(MemoryAdmin(cluster), app.topology(), partitions=2)
     today_ms = cluster.clock.now_ms()
     for number in range(7):
@@ -96,7 +98,7 @@ def independent_topics(app):
 @pytest.mark.parametrize("reader", ["sink", "step", "lookup", "own input"])
 def test_rows_keep_their_order_for_the_apps_own_steps(reader):
     app = shop()
-    view = app.view("joined", f"select o.customer {TWO_JOINS}")
+    view = app.view("joined", f"select o.customer {TWO_JOINS}", partitioned=True)
     view.to("out")
     if reader == "step":
 

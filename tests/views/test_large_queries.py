@@ -171,7 +171,7 @@ RELEASED = {
 
 
 def digest_of(sql):
-    app, _ = declared(sql)
+    app, _ = declared(sql, partitioned=True)
     names = sorted(step.name for step in all_steps(app.topology()))
     return sha256(repr((plan_of(sql), names)).encode()).hexdigest()[:12]
 

@@ -42,11 +42,12 @@ STANDING = {"o1": 5, "o2": 95, "o3": -91}
 """With a total of 9, the shares of the last two do not fit."""
 
 
-def made(sql=SHARES, **options):
+def made(sql=SHARES, *, partitioned=True, **options):
+    """A gathered view has passing rows only within a large change."""
     app = shop(**options)
     if "pairs" in sql:
-        app.view("pairs", PAIRS)
-    return app, app.view("report", sql, keep_streams=True)
+        app.view("pairs", PAIRS, partitioned=partitioned)
+    return app, app.view("report", sql, keep_streams=True, partitioned=partitioned)
 
 
 def send(t, totals, customer="ada"):
@@ -82,12 +83,13 @@ def delay_reports(monkeypatch, begins=lambda job: True):
 
 
 @pytest.mark.parametrize("sql", PASSING.values(), ids=PASSING)
-def test_a_passing_value_is_no_failure_but_one_that_stays_is(sql, held):
-    app, view = made(sql, on_error=fl.dlq())
+@pytest.mark.parametrize("partitioned", [True, False])
+def test_a_passing_value_is_no_failure_but_one_that_stays_is(sql, partitioned, held):
+    app, view = made(sql, partitioned=partitioned, on_error=fl.dlq())
     named = "with orders(customer, total) as (values ('ada', 5::bigint), ('ada', 95))"
     with app.test(partitions=2) as t:
         send(t, {"o1": 5, "o2": 95})
-        assert held
+        assert bool(held) == partitioned
         assert t.dead_letters() == []
         wanted = duckdb.sql(f"{named}, pairs as ({PAIRS}) {sql}").fetchall()
         assert rows(view) == sorted(wanted, key=repr)
@@ -188,9 +190,9 @@ def test_a_failure_that_waits_follows_a_repartitioning_and_an_erasure(monkeypatc
 def test_an_edit_that_joins_two_tasks_of_a_view_loses_no_failure(monkeypatch):
     def edited(*, joins):
         app = shop(on_error=fl.dlq())
-        totals = app.view("totals", TOTALS)
+        totals = app.view("totals", TOTALS, partitioned=True)
         sql = "select customer, sum(total::tinyint) as n from totals where total::smallint > 0 group by 1"
-        report = app.view("report", sql)
+        report = app.view("report", sql, partitioned=True)
         if joins:
 
             @app.join(totals, report, backfill=True)
@@ -262,9 +264,9 @@ def letters_in(simulation):
     return [one.key().decode() for one in letters]
 
 
-def run_with_faults(seed):
+def run_with_faults(seed, *, partitioned=True):
     """Each customer's orders grow tenfold and more. The totals of some fall to 9 for good, in one change."""
-    app, random = made(on_error=fl.dlq(), partitions=2)[0], Random(seed)
+    app, random = made(partitioned=partitioned, on_error=fl.dlq(), partitions=2)[0], Random(seed)
     with closing(WorkerSimulation(app, seed)) as simulation:
         simulation.start_workers(3)
         simulation.wait_for_group()
@@ -287,6 +289,12 @@ def run_with_faults(seed):
 def test_slow_and_killed_workers_report_each_standing_failure_once(seed, held):
     run_with_faults(seed)
     assert len(held) > 6
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_gathered_view_reports_each_standing_failure_once(seed, held):
+    run_with_faults(seed, partitioned=False)
+    assert len(held) >= 6
 
 
 @pytest.mark.parametrize("is_standing", [False, True])

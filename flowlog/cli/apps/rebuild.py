@@ -30,7 +30,6 @@ from flowlog.cli.common.output import Column, emit
 from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
-from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_plan import rebuild_parts
 from flowlog.streams.control.planning.change_survey import live_inventory
 from flowlog.streams.control.planning.planned_parts import PlannedPart
@@ -170,7 +169,7 @@ def _run(
         raise _needs_live_worker(chosen, is_rebuild=rebuild.options.kind == "rebuild")
     plan, wanted = rebuild.plan(), rebuild.options
     live = live_inventory(admin, plan.app, plan.live)
-    parts = rebuild_parts(as_placed(admin, topology), live, plan.kept)
+    parts = rebuild_parts(rebuild.topology, live, plan.kept)
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, parts, wanted))
     for topic, count in plan.reads.items():
         chosen.note(f"version {plan.version} reads up to {plural(count, 'record')} of {topic}")

@@ -9,6 +9,7 @@ from functools import cached_property
 from flowlog.client.cluster import Cluster
 from flowlog.client.topics import topic_ids
 from flowlog.errors import ConfigError
+from flowlog.streams.control.logs.stored_views import with_view_plans
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.graph.names import routed_topic
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
@@ -25,8 +26,9 @@ class QueryClient:
 
     def __init__(self, cluster: Cluster, topology: Topology) -> None:
         """The app's topics must already exist."""
-        self.topology = topology
-        self.owners = Owners(admin_of(cluster), topology.app, topology)
+        admin = admin_of(cluster)
+        self.topology = with_view_plans(admin, topology)
+        self.owners = Owners(admin, topology.app, self.topology)
         self.access = cluster.settings.http
         self._cluster = cluster
         self._counts: dict[int, Mapping[int, int]] = {}

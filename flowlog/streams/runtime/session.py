@@ -70,6 +70,7 @@ class SessionOptions:
     timing: its `wait_s` applies unless the app has a `wait`.
     is_alone: no worker of an earlier release can use its cluster; see `FormatGate`.
     connectors: None in tests that stand in for the app's sources and sinks.
+    on_topology: gets the topology as it runs on this cluster, before any store is opened.
     """
 
     open_store: OpenStore
@@ -86,6 +87,7 @@ class SessionOptions:
     input_end: InputEnd = field(default_factory=InputEnd)
     backlog: Backlog | None = None
     timing: Timing = TIMING
+    on_topology: Callable[[Topology], None] = lambda topology: None
 
     def timing_of(self, topology: Topology) -> Timing:
         """The waits of the app's tasks.
@@ -134,6 +136,7 @@ class Session:
                 stack, app, transport, stop, is_alone=options.is_alone, kept=self._kept
             )
             self.topology = self.links.topics.topology
+            options.on_topology(self.topology)
             self._transport, self._connectors = transport, options.connectors
             self._snapshots: Snapshots | None = None
             if options.connectors is not None and self.links.guard.role.is_live:

@@ -55,6 +55,7 @@ from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
 from flowlog.streams.state.rocks_database import OPEN_FILES_MIN
 from flowlog.streams.state.rocks_folders import StoreFolders
 from flowlog.streams.state.store import Store
+from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.file_inputs import FileInputs
 from flowlog.streams.transports.direct.group_input import InterpreterHeldError
 from flowlog.streams.transports.direct.transport import DirectTransport
@@ -139,11 +140,10 @@ class Worker(ServedWorker):
         )
         state_dir = data_path(state_dir or DEFAULT_STATE_DIR)
         self._trail_file = state_dir / f".{self._name}.running-batch"
-        tasks = [
-            [node.name for node in sub_topology.stores]
-            for sub_topology in app.topology().sub_topologies
-        ]
-        open_store = open_store or StoreFolders(state_dir / self._name, memory, tasks).open_store
+        self.last_topology = app.topology()
+        """That of its last session, or of the code before the first."""
+        self._folders = StoreFolders(state_dir / self._name, memory, app.topology().store_groups())
+        open_store = open_store or self._folders.open_store
         self.connectors = Connectors(app.topology().connectors, FileInputs(app.topology()).tables)
         for name, sources in sources_of_sinks(app.topology()).items():
             self.connectors.orders[name].sources = sources
@@ -157,6 +157,7 @@ class Worker(ServedWorker):
             is_alone=is_alone,
             connectors=self.connectors,
             backlog=backlog,
+            on_topology=self._follow_topology,
         )
         self.counters, self.input_end = self._options.counters, self._options.input_end
         self._http_address, self._open_pages = http, open_pages
@@ -273,6 +274,10 @@ class Worker(ServedWorker):
         if not self._choice.is_direct:
             self._transport = open_transport(settings, self._choice)
         return not self._choice.is_direct
+
+    def _follow_topology(self, topology: Topology) -> None:
+        self.last_topology = topology
+        self._folders.set_tasks(topology.store_groups())
 
     def _run_session(self, stop: threading.Event) -> None:
         """Join the group and work, until `stop` is set or the worker has to start again."""

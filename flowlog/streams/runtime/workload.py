@@ -130,8 +130,12 @@ class Workload:
 
     @property
     def owes_commit(self) -> bool:
-        """Whether async calls go on only after a commit."""
-        return any(task.calls.owes_commit and task.calls.may_go_on for task in self._tasks)
+        """Whether async calls, or views that hold rows, go on only after a commit."""
+        return any(
+            (task.calls.owes_commit and task.calls.may_go_on)
+            or (task.has_rows_to_publish and not task.shares.holds_input)
+            for task in self._tasks
+        )
 
     def changed_rows(self) -> tuple[int, int]:
         """How many rows the next commit covers, and how many of those have expired."""

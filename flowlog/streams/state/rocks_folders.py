@@ -38,9 +38,13 @@ class StoreFolders:
     def __init__(self, folder: Path, memory: StateMemory, tasks: Iterable[Collection[str]]) -> None:
         """`tasks`: the names of the stores of each sub-topology. Any other store is alone."""
         self._folder, self._memory = folder, memory
-        self._neighbors = {name: tuple(sorted(names)) for names in tasks for name in names}
+        self.set_tasks(tasks)
         self._databases = WeakValueDictionary[_TaskKey, Database]()
         self._locks = defaultdict[_TaskKey, threading.Lock](threading.Lock)
+
+    def set_tasks(self, tasks: Iterable[Collection[str]]) -> None:
+        """Replace the `tasks`. Their stores must not be open."""
+        self._neighbors = {name: tuple(sorted(names)) for names in tasks for name in names}
 
     def open_store(self, name: str, partition: int) -> RocksStore:
         """Open or create one partition of a store. Raises as `Database`."""

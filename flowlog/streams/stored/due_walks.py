@@ -70,10 +70,11 @@ def _is_new(sub_topology: SubTopology, step: Node, before: Definition, last: Tas
     table = before.stores.get(step.parents[0].name)
     if step.written_topic:
         return table is None or step.name not in (table.outputs or ())
-    if step.carries_rows:
-        steps = steps_to_stores(step)
-        topics = (write.topic.name for write in sub_topology.writes if write.node in steps)
-        return table is not None and last.sent.keys().isdisjoint(topics)
+    steps = steps_to_stores(step) if step.carries_rows else []
+    if topics := [write.destination.name for write in sub_topology.writes if write.node in steps]:
+        return table is not None and last.destinations.isdisjoint(topics)
+    if step.carries_rows and table is None:
+        return False
     return any(store.name not in before.stores for store in stores_behind(step))
 
 

@@ -198,6 +198,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     writers: the times of the tasks that write its repartition topics; see `stream_time`.
     done: repartition records processed beyond the committed offset; see `merged_input`.
     sent: the highest timestamps that it has sent to repartition topics.
+    channels: those that it writes to the gather topic; see `passes/gathering.py`.
     first_times: of streams that have had only one record, far in the future; see `Horizon`.
     stores: the names of its tables.
     definition: the id of the app's `Definition`; "" if it has none. A commit of b95a1ce7 has its task's
@@ -247,6 +248,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     writers: dict[str, str] = msgspec.field(default_factory=dict, name="w")
     done: dict[str, str] = msgspec.field(default_factory=dict, name="d")
     sent: dict[str, int] = msgspec.field(default_factory=dict, name="r")
+    channels: tuple[str, ...] = msgspec.field(default=(), name="ch")
     seen_ms: int = msgspec.field(default=-1, name="sn")
     is_settling: bool = msgspec.field(default=False, name="se")
     clocks: dict[str, int] = msgspec.field(default_factory=dict, name="ck")
@@ -314,11 +316,16 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
         """The offset below which no record of a topic waits for a call."""
         return min(committed_offset, self.settled.get(topic, committed_offset))
 
+    @property
+    def destinations(self) -> set[str]:
+        """The repartition topics and channels that the task writes."""
+        return {*self.sent, *self.channels}
+
     def has_filled(self, target: str) -> bool:
-        """Whether the task has this table or writes this repartition topic, and owes it no backfill."""
-        if target in self.sent and (self.walks or self.backfills):
+        """Whether the task has this table or writes this topic or channel, and owes it no backfill."""
+        if target in self.destinations and (self.walks or self.backfills):
             return False  # The rows of a table may still go there.
-        is_known = target in self.stores or target in self.sent or target in self.sinks
+        is_known = target in self.stores or target in self.destinations or target in self.sinks
         return is_known and not any(target in backfill.targets for backfill in self.backfills)
 
     def lacks(self, commit_number: int) -> bool:

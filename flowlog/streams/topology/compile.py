@@ -1,12 +1,13 @@
 """Compiles the user's steps into a topology. `PASSES` is the whole compiler, in the order of the work.
 
-A worker applies two more once it knows its cluster: `passes.input_routers.with_placement` and
-`passes.patterns.with_matches`.
+Once a worker knows its cluster, it applies `with_stored_views`, and then two more passes:
+`passes.input_routers.with_placement` and `passes.patterns.with_matches`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from flowlog.streams.on_error import OnError
@@ -21,6 +22,7 @@ from .passes import (
     backfills,
     cutting,
     external_topics,
+    gathering,
     internal_topics,
     lookups,
     loops,
@@ -34,7 +36,9 @@ from .passes import (
 from .passes.compilation import Compilation, Root
 from .topology import Topology
 
-PASSES: Final[tuple[Callable[[Compilation], None], ...]] = (
+Pass = Callable[[Compilation], None]
+
+_GRAPH_PASSES: Final[tuple[Pass, ...]] = (
     # The graph as it was declared
     steps.attach_side_stores,
     steps.check_names,
@@ -53,8 +57,11 @@ PASSES: Final[tuple[Callable[[Compilation], None], ...]] = (
     external_topics.find_combined_topics,
     external_topics.check_partitioners,
     patterns.check_patterns,
+)
+_TASK_PASSES: Final[tuple[Pass, ...]] = (
     # Tasks
     repartitions.add_repartitions,
+    gathering.gather_views,
     cutting.group_sources,
     cutting.check_aggregates_alone,
     sub_topologies.generate_code,
@@ -68,6 +75,7 @@ PASSES: Final[tuple[Callable[[Compilation], None], ...]] = (
     # The app's own topics
     internal_topics.add_internal_topics,
 )
+PASSES: Final = _GRAPH_PASSES + _TASK_PASSES
 
 
 def compile_topology(
@@ -93,8 +101,24 @@ def compile_topology(
         time_rules=time_rules or TimeRules(),
         resources=tuple(resources),
         connectors=tuple(connectors),
+        roots=tuple(roots),
     )
     compilation = Compilation(roots, in_order(roots), declared, empty, needless_repartitions)
     for run_pass in PASSES:
+        run_pass(compilation)
+    return compilation.topology
+
+
+def with_stored_views(topology: Topology, stored: Mapping[str, bool]) -> Topology:
+    """The topology in which views go on with their state; `stored` says whether that is gathered.
+
+    The given topology must have no placement and no matches.
+    """
+    fits = all(topology.view_plans[view].is_gathered == stored[view] for view in stored)
+    if stored == topology.stored_views or (fits and not topology.stored_views):
+        return topology
+    topology = replace(topology, stored_views=stored)
+    compilation = Compilation(topology.roots, in_order(topology.roots), (), topology)
+    for run_pass in _TASK_PASSES:
         run_pass(compilation)
     return compilation.topology

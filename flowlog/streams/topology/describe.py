@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.windows.kinds import WindowKind
 
 from .graph.connectors import DeclaredConnector
-from .graph.names import repartition_topic
 from .graph.nodes import Node, StoreNode
 from .graph.sends import sent_topics
+from .graph.topics import carrier_of
 from .graph.walks import in_order, leads_to_state
-from .segment import Segment
 
 if TYPE_CHECKING:
     from .topology import SubTopology, Topology
@@ -36,7 +36,7 @@ def describe(topology: Topology) -> dict[str, Any]:
     """
     return {
         "app": topology.app,
-        "sub_topologies": [_sub_topology(topology.app, sub) for sub in topology.sub_topologies],
+        "sub_topologies": [_sub_topology(sub) for sub in topology.sub_topologies],
         "internal_topics": [
             {
                 "name": topic.name,
@@ -80,16 +80,17 @@ def _connector(connector: DeclaredConnector) -> dict[str, Any]:
     }
 
 
-def _sub_topology(app: str, sub_topology: SubTopology) -> dict[str, Any]:
+def _sub_topology(sub_topology: SubTopology) -> dict[str, Any]:
     steps: list[dict[str, Any]] = []
-    sinks = _written(sub_topology)
-    for source in sub_topology.sources:
-        parent = source.topic.name
+    sinks = sub_topology.written_topics
+    written = {write.node: write.topic.name for write in sub_topology.writes}
+    for source in sub_topology.entries:
+        parent = carrier_of(source.topic).name
         if source.node.mirrors_topic:
             steps.append(_step(source.node, parent))
             parent = source.node.name
         for child in source.node.children:
-            _collect(app, child, parent, steps, sinks)
+            _collect(child, parent, steps, written)
     return {
         "number": sub_topology.number,
         "sources": [source.topic.name for source in sub_topology.sources],
@@ -102,16 +103,17 @@ def _sub_topology(app: str, sub_topology: SubTopology) -> dict[str, Any]:
 
 
 def _collect(
-    app: str, node: Node, parent: str, steps: list[dict[str, Any]], sinks: list[str]
+    node: Node, parent: str, steps: list[dict[str, Any]], written: Mapping[Node, str]
 ) -> None:
-    """Add a step and what follows it, up to repartition topics."""
+    """Add a step and what follows it, up to the repartition topics that are `written`."""
     if topic := node.written_topic:
         for step in steps:
             if step["name"] == parent and topic.name not in step["writes"]:
                 step["writes"].append(topic.name)
         return
-    if node.is_side:
-        _collect(app, node.children[0], parent, steps, sinks)
+    if node.is_side or (node.is_by and node not in written):  # It is a part of the next step.
+        for child in node.children:
+            _collect(child, parent, steps, written)
         return
     known = next((step for step in steps if step["name"] == node.name), None)
     if known is not None:  # it has several inputs
@@ -120,13 +122,11 @@ def _collect(
         return
     step = _step(node, parent)
     steps.append(step)
-    repartition = repartition_topic(app, node.name)
-    is_cut = node.changes_key and repartition in sinks
-    if is_cut:
-        step["writes"].append(repartition)
+    if node in written:
+        step["writes"].append(written[node])
     for child in node.children:
-        if not (is_cut and leads_to_state(child)):
-            _collect(app, child, node.name, steps, sinks)
+        if not (node in written and leads_to_state(child)):
+            _collect(child, node.name, steps, written)
 
 
 def side_topics(node: Node) -> list[str | None]:
@@ -145,13 +145,6 @@ def _step(node: Node, parent: str) -> dict[str, Any]:
         "may_write_more": None in sent,
         "store": node.name if node.has_store else None,
     }
-
-
-def _written(sub_topology: SubTopology) -> list[str]:
-    segments: list[Segment] = [source.segment for source in sub_topology.sources]
-    segments += [stage.segment for stage in sub_topology.stages if stage.segment is not None]
-    topics = [topic.name for segment in segments for topic in segment.sinks.values()]
-    return list(dict.fromkeys(topics))
 
 
 def _store(topology: Topology, sub_topology: SubTopology, node: StoreNode) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from flowlog.streams.operators.event_sourcing.command_records import AggregateTo
 from flowlog.streams.partitioner import KeyPartitioner, partition_by_crc32, partition_of
 from flowlog.streams.progress.horizon import TimeRules
 
+from .analysis.view_plans import ViewPlan
 from .describe import describe
 from .graph.connectors import DeclaredConnector
 from .graph.names import changelog_topic, cron_topic
@@ -31,7 +32,7 @@ from .graph.nodes import (
     TableSourceNode,
 )
 from .graph.resources import DeclaredResource, Fakes, with_fakes
-from .graph.topics import Topic, TopicPattern
+from .graph.topics import Channel, Topic, TopicPattern, carrier_of
 from .graph.walks import in_order, reaches
 from .placement import Placement
 from .segment import Segment
@@ -135,6 +136,7 @@ class Repartition:
     node: the step whose records go there.
     is_awaited: a downstream step depends on time, and must wait for results that are held back.
     holders: the writer's steps that may hold such results.
+    channel: the step's own channel, if the topic is the gather topic; see `passes/gathering.py`.
     """
 
     topic: Topic[Any, Any]
@@ -143,6 +145,12 @@ class Repartition:
     node: Node
     is_awaited: bool
     holders: frozenset[Node]
+    channel: Channel | None = None
+
+    @property
+    def destination(self) -> Topic[Any, Any]:
+        """The topic or channel that takes the records of this step alone."""
+        return self.channel or self.topic
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +160,7 @@ class SubTopology:
     stages: in an order in which each comes after those that it gets records from.
     writes: the repartition topics that its tasks write.
     pattern: it stands for this pattern, or is the copy for a matching topic; see `patterns`.
+    channels: in the views' task, a source for each channel that its gather topic carries.
     """
 
     number: int
@@ -159,6 +168,29 @@ class SubTopology:
     stages: tuple[Stage, ...]
     writes: tuple[Repartition, ...] = ()
     pattern: TopicPattern | None = None
+    channels: tuple[Source, ...] = ()
+
+    @property
+    def entries(self) -> tuple[Source, ...]:
+        """The sources whose records its steps get: its channels, or else its topics."""
+        return self.channels or self.sources
+
+    @property
+    def destinations(self) -> dict[Node, Topic[Any, Any]]:
+        """By the step that writes it, each of its repartition topics and channels."""
+        return {written.node: written.destination for written in self.writes}
+
+    @property
+    def segments(self) -> list[Segment]:
+        """The generated code of its entries and its stages."""
+        of_stages = (stage.segment for stage in self.stages if stage.segment is not None)
+        return [*(source.segment for source in self.entries), *of_stages]
+
+    @property
+    def written_topics(self) -> list[str]:
+        """The topics that its generated code writes, including repartition topics."""
+        topics = (topic for segment in self.segments for topic in segment.sinks.values())
+        return list(dict.fromkeys(carrier_of(topic).name for topic in topics))
 
     @property
     def topics(self) -> list[str]:
@@ -187,7 +219,7 @@ class SubTopology:
 
         They may if they get no other rows, read no other table, and no other step reads theirs.
         """
-        after, others = {step}, [source.segment for source in self.sources]
+        after, others = {step}, [source.segment for source in self.entries]
         for stage in self.stages:
             if stage.segment is None:
                 continue
@@ -233,7 +265,7 @@ class _Index:
         self.tables = {entry[1].name: entry for entry in reversed(self.stores) if entry[1].is_table}
         self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
         for sub in sub_topologies:
-            for source in sub.sources:
+            for source in (*sub.sources, *sub.channels):
                 self.readers.setdefault(source.topic.name, sub)
             for name in {written.topic.name for written in sub.writes}:
                 self.writers.setdefault(name, []).append(sub)
@@ -252,6 +284,9 @@ class Topology:
     matches: the partitions that it reads through patterns; none until `with_matches`.
     placement: the default until `with_placement`.
     off: the steps that do not run, because the version is being built; see `build_scope`.
+    roots: the steps that read the app's topics, in the order of their declaration.
+    view_plans: of the views that have hops. They are those of new views until `with_stored_views`.
+    stored_views: what that function was given, if it had to change a plan.
     accepted_missing, accepted_grown: the app's `accept_missing_input` and `accept_grown_input`.
     """
 
@@ -273,6 +308,9 @@ class Topology:
     resources: tuple[DeclaredResource, ...] = ()
     connectors: tuple[DeclaredConnector, ...] = ()
     off: frozenset[Node] = frozenset()
+    roots: tuple[SourceNode | TableSourceNode, ...] = ()
+    view_plans: Mapping[str, ViewPlan] = field(default_factory=dict)
+    stored_views: Mapping[str, bool] = field(default_factory=dict)
     accepted_missing: frozenset[str] = frozenset()
     accepted_grown: frozenset[str] = frozenset()
     _index: _Index = field(init=False, repr=False, compare=False)
@@ -369,14 +407,7 @@ class Topology:
 
     def own_inputs(self) -> set[str]:
         """The external topics that the app both writes and reads; `ctx.send` is not visible here."""
-        segments = [stage.segment for sub in self.sub_topologies for stage in sub.stages]
-        segments += [source.segment for sub in self.sub_topologies for source in sub.sources]
-        written = {
-            sink.name
-            for segment in segments
-            if segment is not None
-            for sink in segment.sinks.values()
-        }
+        written = {name for sub in self.sub_topologies for name in sub.written_topics}
         return written & set(self.source_topics()) - {topic.name for topic in self.internal_topics}
 
     def own_topics(self) -> set[str]:
@@ -386,7 +417,12 @@ class Topology:
 
     def topic_in(self, other: str, topic: str) -> str:
         """The name that one of its topics has in the version with that application id."""
-        return other + topic.removeprefix(self.app) if topic in self.own_topics() else topic
+        is_own = topic in self.own_topics() or topic in self.channel_names()
+        return other + topic.removeprefix(self.app) if is_own else topic
+
+    def channel_names(self) -> set[str]:
+        """The names by which dead letters and backfills know the channels of the gather topic."""
+        return {source.topic.name for sub in self.sub_topologies for source in sub.channels}
 
     def topic_sets(self) -> tuple[frozenset[str], ...]:
         """The topics of each sub-topology: partition p of all of them has to go to one worker."""
@@ -395,6 +431,10 @@ class Topology:
     def stores(self) -> Iterator[tuple[SubTopology, StoreNode]]:
         """All tables, with the sub-topology whose tasks keep them."""
         return iter(self._index.stores)
+
+    def store_groups(self) -> list[list[str]]:
+        """The names of the stores of each sub-topology."""
+        return [[node.name for node in part.stores] for part in self.sub_topologies]
 
     def tables(self) -> Iterator[tuple[SubTopology, StoreNode]]:
         """The stores that can be queried."""
@@ -466,11 +506,11 @@ class Topology:
 
         They are also sorted for a step that `needs_order`, and upstream of another sorted topic,
         which keeps each writer's order. Never in a loop: tasks that read their own output would
-        wait for themselves.
+        wait for themselves. Nor the gather topic, whose parcels must stay whole.
         """
-        if self.is_in_loop(repartition_topic):
-            return False
         reader = self.sub_topology_of(repartition_topic)
+        if reader.channels or self.is_in_loop(repartition_topic):
+            return False
         return (
             len(reader.sources) > 1
             or repartition_topic in self.sorted_before
@@ -483,9 +523,9 @@ class Topology:
 
     def needs_order(self, repartition_topic: str) -> bool:
         """Whether the topic's records reach a step that depends on their order."""
-        if self.is_in_loop(repartition_topic):
-            return False
         reader = self.sub_topology_of(repartition_topic)
+        if reader.channels or self.is_in_loop(repartition_topic):
+            return False
         if any(
             source.route and source.route.name == repartition_topic for source in reader.sources
         ):

@@ -51,7 +51,7 @@ def input_problems(admin: Admin, topology: Topology, inventory: Inventory) -> It
             known = {
                 name
                 for position in positions
-                for name in (*position.stores, *position.sent, *position.sinks)
+                for name in (*position.stores, *position.destinations, *position.sinks)
             }
             new_targets = {
                 name: node

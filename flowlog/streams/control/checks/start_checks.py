@@ -557,6 +557,11 @@ def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[Change
     used = {topic for (topic, _), position in inventory.positions.items() if position.offset > 0}
     resumed = set(resumed_topics(topology, inventory))
     for sub_topology in topology.sub_topologies:
+        if sub_topology.channels:
+            for node in sub_topology.stores:
+                if node.backfill and _was_removed(topology, inventory, node):
+                    yield _cannot_backfill(node.name, "it has rows of an earlier run", _NEW_NAME)
+            continue
         for source in sub_topology.sources:
             topic = source.topic.name
             if source.route is not None:
@@ -572,6 +577,22 @@ def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[Change
                     )
                     afresh = _NEW_NAME if targets[name].takes_changes else afresh
                     yield _cannot_backfill(name, "it has rows of an earlier run", afresh)
+
+
+def _was_removed(topology: Topology, inventory: Inventory, node: StoreNode) -> bool:
+    """Whether the store's changelog has been in use, and a task has since committed without the store."""
+    changelog, has_run, later_ids = topology.changelog_of(node), False, set()
+    for definition in inventory.definitions if changelog in inventory.partition_counts else ():
+        if node.name in definition.stores:
+            changelog_id = inventory.topic_ids.get(changelog, "")
+            has_run = definition.is_same_topic(changelog, changelog_id) is not False
+        elif has_run:
+            later_ids.add(definition.id)
+    return any(
+        position.definition in later_ids
+        for position in inventory.positions.values()
+        if isinstance(position.definition, str)
+    )
 
 
 def _not_backfilled_in_order(
@@ -595,7 +616,9 @@ def _not_backfilled_in_order(
         needs_order = any(step.needs_order for step in steps) and (
             more % fewer or not node.has_store
         )
-        is_new = not any(name in position.stores or name in position.sent for position in positions)
+        is_new = not any(
+            name in position.stores or name in position.destinations for position in positions
+        )
         if is_new and (needs_order or any(step.time.affects_results for step in steps)):
             yield _cannot_backfill(
                 node.name, f"it would not get the partitions of {topic} in order"

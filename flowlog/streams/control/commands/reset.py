@@ -24,7 +24,7 @@ from flowlog.streams.control.checks.state_changes import event_problems
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.logs.connector_log import note_repeated_results
 from flowlog.streams.control.logs.erasure_log import ErasureLog
-from flowlog.streams.control.logs.placement_log import PlacementEntry, PlacementLog
+from flowlog.streams.control.logs.placement_log import PlacementEntry, PlacementLog, as_placed
 from flowlog.streams.control.logs.reset_lock import Attempt, ResetLock, read_attempts
 from flowlog.streams.control.planning.carried_letters import inputs_after_reset
 from flowlog.streams.control.resources.inventory import (
@@ -55,7 +55,6 @@ from flowlog.streams.topology.graph.names import (
     reset_topic,
 )
 from flowlog.streams.topology.identity.definition import Definition, output_topics
-from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.topology import Topology
 
@@ -169,7 +168,7 @@ def survey_reset(
 ) -> ResetFacts:
     """Gather the facts for a reset, and change nothing. `app` is the application id."""
     placement = PlacementLog(admin, app).read().placement
-    topology = topology and with_placement(topology, placement)
+    topology = topology and as_placed(admin, topology)
     name = name_and_version(app)[0]
     inventory = take_inventory(admin, app, topology)
     # Also without the code: the caller has then taken `app` from this log.

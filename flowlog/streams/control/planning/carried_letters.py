@@ -58,7 +58,8 @@ class LetterCarrier:
         self._missed = missed
         self._topology, self._kept = topology, set(kept)
         self._steps, self._off = all_steps(topology), steps_off(topology, kept)
-        self._topics = {topology.topic_in(live, topic): topic for topic in topology.source_topics()}
+        read = *topology.source_topics(), *topology.channel_names()
+        self._topics = {topology.topic_in(live, topic): topic for topic in read}
 
     def steps_of(self, letter: Letter) -> list[Node]:
         """The steps that the letter may refer to; none if its step was removed or renamed."""
@@ -94,7 +95,7 @@ class LetterCarrier:
         read = {
             source.topic.name
             for sub in topology.sub_topologies
-            for source in sub.sources
+            for source in sub.entries
             if source.node not in self._off
         }
         recomputed |= {old for old, new in self._topics.items() if new in read}

@@ -250,7 +250,9 @@ def _as_version(live: Inventory, app: str) -> Inventory:
     crons = live.cron_topics
     positions = {
         (renamed(topic), number): structs.replace(
-            position, sent={renamed(written): sent_ms for written, sent_ms in position.sent.items()}
+            position,
+            sent={renamed(written): sent_ms for written, sent_ms in position.sent.items()},
+            channels=tuple(map(renamed, position.channels)),
         )
         for (topic, number), position in live.positions.items()
     }

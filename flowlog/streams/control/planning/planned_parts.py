@@ -13,7 +13,7 @@ from flowlog.streams.control.resources.findings import ChangeFinding
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.stored.due_walks import due_migrations
 from flowlog.streams.topology.graph.connectors import DeclaredSink
-from flowlog.streams.topology.graph.names import changelog_topic
+from flowlog.streams.topology.graph.names import INBOX, changelog_topic
 from flowlog.streams.topology.graph.walks import in_order
 from flowlog.streams.topology.identity.definition import define, first_migration
 from flowlog.streams.topology.identity.view_names import ViewNames
@@ -77,7 +77,7 @@ def planned_parts(
         parts.append(PlannedPart(sink.name, "sink", action, reason or reasons.get(sink.name, "")))
     return parts + [
         PlannedPart(name, "table", "remove", "the code no longer has it")
-        for name in sorted(live.tables - {node.name for _, node in topology.stores()})
+        for name in sorted(live.tables - {INBOX} - {node.name for _, node in topology.stores()})
         if changelog_topic(live.app, name) in live.partition_counts
     ]
 
@@ -125,6 +125,8 @@ def _stores(
     due = due_migrations(before, now)
     following = migrated_tables(topology, before, now)
     for _, node in topology.stores():
+        if node.name == INBOX:
+            continue  # It is part of all gathered views.
         is_new = changelog_topic(live.app, node.name) not in live.partition_counts
         action: PartAction
         if node.name not in kept:

@@ -190,7 +190,15 @@ class BackfillJob(Job[Backfills]):
 
     def _is_written(self, topic: str, positions: Positions) -> bool:
         writers = self._links.topics.topology.writers_of(topic)
-        inputs = {name for writer in writers for name in writer.topics}
+        destinations = {
+            name: [
+                written.destination.name for written in writer.writes if written.topic.name == topic
+            ]
+            for writer in writers
+            for name in writer.topics
+        }
         return all(
-            position.has_filled(topic) for part, position in positions.items() if part[0] in inputs
+            position.has_filled(destination)
+            for (name, _), position in positions.items()
+            for destination in destinations.get(name, ())
         )

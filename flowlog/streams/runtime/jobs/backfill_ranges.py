@@ -219,7 +219,7 @@ class Backfills(Share):
         present = {
             *task.stores,
             *filter(self.sinks.get, self.sinks),
-            *(written.topic.name for written in task.sub_topology.writes),
+            *(written.destination.name for written in task.sub_topology.writes),
         }
         for backfill in backfills:
             names = tuple(name for name in backfill.targets if name in present)
@@ -257,7 +257,7 @@ class Backfills(Share):
             yield backfill
 
     def _new(self, last: TaskPosition) -> Iterator[Backfill]:
-        task, known = self.task, {*last.stores, *last.sent, *last.sinks}
+        task, known = self.task, {*last.stores, *last.destinations, *last.sinks}
         for topic in task.topics:
             source = self._sources[topic]
             names = tuple(sorted(self._targets(source).keys() - known))
@@ -269,7 +269,9 @@ class Backfills(Share):
                 for number, end_offset in sorted(last.routed.get(topic, {}).items()):
                     yield Backfill(topic, self._checked_empty(names), 0, end_offset, number)
             elif source.is_repartition:
-                if offset:
+                if task.sub_topology.channels:  # Each view has channels of its own.
+                    self._checked_empty(names)
+                elif offset:
                     raise cannot_backfill(names[0], f"other tables have read {topic} before")
                 yield Backfill(topic, names, 0, END_UNKNOWN)
             elif origin.events and origin.name in known:

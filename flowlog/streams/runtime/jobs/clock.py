@@ -88,10 +88,15 @@ class ClockJob(Job[ClockShare]):
             end.clock_ms = self._tools.around.wall_clock()
         role = self._links.guard.role
         for share in own:
+            if share.task.pipeline.views is not None and not share.task.shares.holds_input:
+                share.task.pipeline.views.maybe_read_clock()
             share.set_clock(role.clock_ms or end.clock_ms, is_draining=bool(role.drain_request))
         due = [share for share in own if share.next_due()]
         if end.clock_ms is not None:
-            is_owed = any(share.owes_commit or share.task.shares.holds_input for share in own)
+            is_owed = any(
+                share.owes_commit or share.task.shares.holds_input or share.task.has_rows_to_publish
+                for share in own
+            )
             end.is_clock_reached = not (due or is_owed)
         return due
 

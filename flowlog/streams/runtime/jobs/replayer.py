@@ -69,21 +69,21 @@ def place_of(
     if place is None or not topology.placement.number:
         return place
     for part in topology.sub_topologies:
-        for source in part.sources:
+        for source in part.entries:
             if not (source.is_repartition or source.node.owner):
                 continue
             if place[0] in (source.topic.name, source.node.topic.name):
                 key = letter.key or b""
                 if given and not letter.origin:  # A table's update or a timer's result.
                     steps = (
-                        node for node, _ in routes(part, [source.node for source in part.sources])
+                        node for node, _ in routes(part, [source.node for source in part.entries])
                     )
                     size = next(
                         (step.window_bytes for step in steps if step.name == letter.exact_step), 0
                     )
                     key = (given.key or key)[: -size or None]
                 topic = source.topic.name
-                return topic, topology.partitioner_of(part)(key, counts[topic])
+                return topic, topology.partitioner_of(part)(key, counts.get(topic, 1))
     return place
 
 
@@ -186,7 +186,7 @@ class Replayer:
             raise _ObstacleError(f"the app no longer has the sink {letter.step}")
         if place is None:
             raise _ObstacleError("it does not name its source record or its task")
-        sources = self._sub_topology.sources
+        sources = self._sub_topology.entries
         source = next((source for source in sources if source.topic.name == place[0]), None)
         if source is None or place[1] != self._pipeline.id.partition:
             raise _ObstacleError(f"the app does not read {place[0]}-{place[1]}")

@@ -19,6 +19,7 @@ from .open_calls import OpenCallsJob
 from .replay import ReplayJob
 from .resync import ResyncJob
 from .scheduler import JobTable
+from .unknown_loads import UnknownLoadsJob
 
 _FIRST: Final = OpenCallsJob, LayoutJob, DueResultsJob
 
@@ -33,6 +34,7 @@ JOBS: Final[JobTable] = {
     ReplayJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
     ResyncJob: (*_FIRST, MigrationJob, ErasureJob),
     IndexJob: (),
+    UnknownLoadsJob: (*_FIRST, MigrationJob, ErasureJob),
     ClockJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
     ReportJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
     BacklogJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),

@@ -57,8 +57,10 @@ def graph_of(topology: Topology) -> Graph:
 
 
 def _in_order(sub: SubTopology) -> list[Node]:
-    own = {node for node, _ in routes(sub, (source.node for source in sub.sources))}
-    ordered: list[Node] = [source.node for source in sub.sources]
+    """The steps to draw. A channel is drawn as an arrow from its writer, so its reader is left out."""
+    own = {node for node, _ in routes(sub, (source.node for source in sub.entries))}
+    ordered: list[Node] = [source.node for source in sub.sources if not sub.channels]
+    ordered += dict.fromkeys(child for source in sub.channels for child in source.node.children)
     for node in ordered:
         ordered += [child for child in node.children if child in own and child not in ordered]
     return ordered
@@ -96,7 +98,9 @@ def _edges(app: str, sub: SubTopology, node: Node) -> Iterator[Edge]:
 
 def _targets(sub: SubTopology, node: Node) -> Iterator[str]:
     """A `by=` has no box of its own: the records go straight to its repartition topic."""
-    topics = [written.topic.name for written in sub.writes if written.node is node]
+    topics = [
+        written.topic.name for written in sub.writes if written.node is node and not written.channel
+    ]
     for child in node.children:
         if not (topics and leads_to_state(child)):
             yield from _targets(sub, child) if child.is_by else (_id_of(child),)

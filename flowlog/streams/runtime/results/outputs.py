@@ -9,6 +9,8 @@ from flowlog.streams.ports import OutRow, Refused, Sender, SignedRows
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.graph.nodes import Node
 
+from .parcel_writer import ParcelWriter
+
 
 class SentBy(NamedTuple):
     """The step that has called `ctx.send`, and the input message that it was processing."""
@@ -33,6 +35,9 @@ class Outputs:
         self._refuse = refuse
         self.before_send: Callable[[str, list[OutRow]], None] = lambda topic, rows: None
         """May replace or remove some of a topic's rows."""
+        self.parcels: ParcelWriter | None = None
+        """Set if the task writes channels."""
+        self._is_commit_next = False
         self._rows: dict[str, list[OutRow]] = {}
         self._partitions: dict[str, list[int]] = {}
         """For topics with a partitioner, the partition of each row."""
@@ -51,8 +56,17 @@ class Outputs:
         return bool(self._rows.get(topic))
 
     def row_count(self) -> int:
-        """How many results wait to be sent."""
-        return sum(map(len, self._rows.values()))
+        """How many results could be sent before the commit."""
+        return sum(map(len, self._rows.values())) - self.parcel_row_count()
+
+    def parcel_row_count(self) -> int:
+        """How many rows wait in channels."""
+        channels = self.parcels.channels if self.parcels else ()
+        return sum(len(self._rows.get(channel, ())) for channel in channels)
+
+    def end_parcel(self) -> None:
+        """Let the next `drain` send the rows of the channels too. A commit must follow it."""
+        self._is_commit_next = True
 
     def append_to(self, topic: str) -> Callable[[OutRow], Any]:
         """The function that adds a row for the topic; stays valid."""
@@ -92,7 +106,8 @@ class Outputs:
 
     def quiet_s(self, topic: str, now_s: float) -> float:
         """For how long no keyed row went to the topic, counted from the first call after one."""
-        if self._rows.get(topic):
+        is_gather_topic = self.parcels is not None and topic == self.parcels.topic
+        if self.parcel_row_count() if is_gather_topic else self._rows.get(topic):
             return 0.0
         return now_s - self._quiet_since_s.setdefault(topic, now_s)
 
@@ -102,9 +117,10 @@ class Outputs:
 
     def drain(self, sender: Sender) -> None:
         """Pass all buffered rows to the sender."""
-        refused = []
+        refused = self._send_parcel(sender, self.parcels) if self.parcels else []
+        channels = self.parcels.channels if self.parcels else ()
         for topic, rows in self._rows.items():
-            if rows:
+            if rows and topic not in channels:
                 self.before_send(topic, rows)
                 signature = self._signatures.get(topic)
                 sent = rows if signature is None else SignedRows(rows, signature)
@@ -124,6 +140,19 @@ class Outputs:
             self._refuse(topic, refusal)
         if refused:
             self.drain(sender)  # the dead letters
+
+    def _send_parcel(self, sender: Sender, parcels: ParcelWriter) -> list[tuple[str, Refused]]:
+        is_due, self._is_commit_next = self._is_commit_next or not parcels.has_transactions, False
+        by_channel = {name: rows for name in parcels.channels if (rows := self._rows.get(name))}
+        if not (is_due and by_channel):
+            return []
+        for channel, rows in by_channel.items():
+            self.before_send(channel, rows)
+        refused = list(parcels.send(sender, by_channel))
+        for rows in by_channel.values():
+            rows.clear()
+        self._quiet_since_s.pop(parcels.topic, None)
+        return refused
 
     def _send(self, sender: Sender, topic: str, rows: Sequence[OutRow]) -> Sequence[Refused]:
         if topic not in self._partitions:

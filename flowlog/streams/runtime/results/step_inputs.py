@@ -69,7 +69,7 @@ class StepInputs:
 
         `given`: the step's record, or why the letter cannot be replayed.
         """
-        topic = self._sub_topology.sources[0].topic.name if message is None else message.topic()
+        topic = self._sub_topology.entries[0].topic.name if message is None else message.topic()
         kept = StepInput(
             self._app, topic, self._partition, "" if step is None else step.replay_role
         )
@@ -96,6 +96,8 @@ class StepInputs:
         if step is not None and step.decodes_stream:  # No step has seen the record.
             return replace(kept, time_ms=given.time_ms)
         is_own_row = message is None and step and step.buffers and not step.record_function
+        if step is not None and step.in_view and step.parents[0].is_by:
+            is_own_row = False  # In the views' task, a record gets its new key without a topic.
         if step is not None and _has_changing_rows(step):
             keys = row_keys(step, given, message)
             return replace(kept, obstacle=CHANGING_ROW, key=given.key, row_keys=keys)

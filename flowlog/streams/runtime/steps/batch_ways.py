@@ -231,7 +231,10 @@ class ColumnWay(BatchWay):
         """The function that writes records with their new keys to a repartition topic."""
         assert step.written is not None, step.node.name
         topic, table = step.written.topic.name, step.sole_reader
-        sent = self._sent[topic]
+        sent, extend = (
+            self._sent[topic],
+            self._pipeline.outputs.extend_to(step.written.destination.name),
+        )
         clocks, earliest_ms = codec.running_max(batch.times, sent.time_ms)
         self._check_times(earliest_ms, clocks[-1], topic)
         batch = replace(batch, clocks=clocks)
@@ -260,7 +263,7 @@ class ColumnWay(BatchWay):
         def send() -> None:
             sent.time_ms = clocks[-1]
             rows = zip(batch.keys, values, batch.times, headers, batch.messages, strict=True)
-            self._pipeline.outputs.extend_to(topic)(list(rows))
+            extend(list(rows))
             if table is not None and saved_count:
                 self._count(table, saved_count)
 

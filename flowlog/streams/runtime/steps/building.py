@@ -59,12 +59,12 @@ class OperatorStages:
             partition=pipeline.id.partition,
             cache_entries=around.memory.rows(USUAL_ROW_BYTES),
             pulse=around.pulse,
-            wall_clock=around.wall_clock,
+            wall_clock=pipeline.views.now_ms if pipeline.views else around.wall_clock,
+            topic_ids=around.topic_ids,
             expects_records=expects_records,
             may_split_causes=lambda: not pipeline.numbers_ids,
             partition_of=pipeline.writer.partition_of,
             is_repartitioned=bool(around.topology.placement.number),
-            stores=pipeline.stores,
             delays_ms=self._delays_ms,
             keyring=around.keyring,
             operators=lambda node: self.of(node).operator,
@@ -101,6 +101,7 @@ class OperatorStages:
         """What the step needs from the task."""
         pipeline = self._pipeline
         return self._context(
+            stores=pipeline.stores_for(node),
             now_ms=delayed_ms(pipeline.time_of(node), self._delays_ms[node]),
             goes_on=(node.on_error or pipeline.writer.failures.default) != STOP,
             on_failure=pipeline.writer.on_failure(node),

@@ -63,7 +63,7 @@ class OldRecords:
         """The keys whose rows the next commit deletes. Their deletes must not make new state."""
         self._erased, self._topology = erased, topology
         self._commands = {aggregate.commands for aggregate in topology.aggregate_topics()}
-        self._writers = {written.topic.name: written.node for written in sub_topology.writes}
+        self._writers = {topic.name: node for node, topic in sub_topology.destinations.items()}
 
     def without_old(self, node: Node, rows: list[Any], side: int) -> list[Any]:
         """Those of a step's rows that it may take."""
@@ -133,9 +133,11 @@ class OldRecords:
         if not self._erased.cuts or (writer := self._writers.get(topic)) is None:
             return
         # Behind one more change of keys, any record may turn out to belong to an erased key.
-        later = self._topology.sub_topology_of(topic).writes
+        reader = self._topology.sub_topology_of(topic)
+        later = reader.writes
         takes_all = (
             writer.window_bytes
+            or reader.channels
             or writer.name in self._rekeyed
             or any(not written.node.carries_rows for written in later)
         )

@@ -16,6 +16,7 @@ from typing import Any, Final
 from msgspec import structs
 
 from flowlog.streams.functions.context import Ctx
+from flowlog.streams.operators.gathering.inbox import Delivery
 from flowlog.streams.operators.operator import Table
 from flowlog.streams.operators.steps.cron_clock import CronClock
 from flowlog.streams.operators.steps.frame_step import FrameStep
@@ -24,6 +25,7 @@ from flowlog.streams.runtime.results.counters import Tally, TaskCounts
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.runtime.results.missed_rows import MissedRows
 from flowlog.streams.runtime.results.newer_rows import NewerRows
+from flowlog.streams.runtime.results.parcel_writer import ParcelWriter
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.runtime.results.unreported import Unreported
 from flowlog.streams.serdes.serde import Serde
@@ -42,12 +44,13 @@ from .async_stage import AsyncStage
 from .batch_ways import ColumnWay, FrameWay, writers_of
 from .building import OperatorStages
 from .call_queue import CallTools
-from .old_records import OldRecords
+from .old_records import OldRecords, take_eras
 from .stages import OperatorStage, TaskStage, delayed_ms
 from .state_calls import StateCallStage
 from .step_writer import StepWriter
 from .surroundings import Surroundings
 from .task_calls import TaskCalls
+from .views_task import ViewsTask
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -97,6 +100,14 @@ class Pipeline:
             topology, sub_topology, around.partition_counts, self.tally, partition
         )
         self.outputs = self.writer.outputs
+        if channels := [written.channel for written in sub_topology.writes if written.channel]:
+            self.outputs.parcels = ParcelWriter(
+                channels,
+                f"{sub_topology.topics[0]}-{partition}",
+                around.topic_ids,
+                has_transactions=around.has_transactions,
+            )
+        self.views = ViewsTask(sub_topology, around.wall_clock) if sub_topology.channels else None
         self.pool = runner
         self.calls = TaskCalls(topology, sub_topology, runner, open_calls)
         self.old_records = OldRecords(around.erased, topology, sub_topology)
@@ -135,6 +146,8 @@ class Pipeline:
             for stage in sub_topology.stages
         }
         self.operator_stages = list(self._operators)
+        if self.views is not None:
+            self.views.bind(self)
         self._joins = [stage for stage in self.operator_stages if outlasts_silence(stage.node)]
         self.is_expiring = False
         """Whether a step has rows left to delete, convert or evict, for which it needs a commit."""
@@ -176,8 +189,24 @@ class Pipeline:
         for source in self.sub_topology.sources:
             topic = source.topic.name
             self._runs[topic] = self._bind(source.segment, source.node, time_arguments, topic)
-        if self.writer.traces is None:
+        if self.views is not None:
+            self._bind_channels(time_arguments)
+        elif self.writer.traces is None:
             self._bind_ways(time_arguments)
+
+    def _bind_channels(self, time_arguments: TimeArguments) -> None:
+        """Let the steps that read the channels take what the inbox emits."""
+        [gather_topic] = self.sub_topology.topics
+        runs = {
+            source.topic.name: self._bind(source.segment, source.node, time_arguments, gather_topic)
+            for source in self.sub_topology.channels
+        }
+
+        def deliver(deliveries: Sequence[Delivery]) -> None:
+            for channel, messages in deliveries:
+                runs[channel](take_eras(messages) if self._around.erased.requests else messages)
+
+        self._followers[self.sub_topology.stages[0].node] = deliver
 
     def _run_one_by_one(
         self, run: Callable[[Sequence[Any]], None], later: Sequence[TaskStage], rows: Sequence[Any]
@@ -323,8 +352,9 @@ class Pipeline:
         return self._around.counters.snapshot().get(self.id, TaskCounts())
 
     def dirty_count(self) -> int:
-        """How many keys wait for the next commit."""
-        return sum(stage.operator.dirty_count() for stage in self.operator_stages)
+        """How many keys, and rows of channels, wait for the next commit."""
+        key_count = sum(stage.operator.dirty_count() for stage in self.operator_stages)
+        return key_count + self.outputs.parcel_row_count()
 
     def expired_count(self) -> int:
         """See `Operator.expired_count`."""
@@ -451,6 +481,10 @@ class Pipeline:
     def stage_of(self, node: OperatorNode) -> OperatorStage:
         """The stage of a step, or of one of its side stores."""
         return self._operators.of(node)
+
+    def stores_for(self, node: Node) -> Mapping[str, Store]:
+        """The task's stores as a step sees them; see `WithHeldRows`."""
+        return self.stores if self.views is None else self.views.stores_for(node, self.stores)
 
     def _look_up(self, table: OperatorNode, key: bytes) -> tuple[Any, int]:
         operator = self.stage_of(table).operator

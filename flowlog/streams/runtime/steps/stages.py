@@ -93,6 +93,8 @@ class OperatorStage:
         """Called when its operator begins or ceases to have results that are `due`."""
         self.on_late: Callable[[], None] | None = None
         """If it is set, it is called for records that came too late."""
+        self.before_publishing: Callable[[Flushed], None] | None = None
+        """If it is set, it may replace all that the operator has flushed; see `HeldRows`."""
         self.warns = True
         self._advanced_ms = self._due_until_ms = self.now_ms
         """The times of the last `advance` whose results are all emitted, and of the one after it."""
@@ -344,6 +346,8 @@ class OperatorStage:
         self.to_log_form(flushed)
         if self.operator.after_flush is not None:
             self.operator.after_flush(flushed, self.now_ms)
+        if self.before_publishing is not None:
+            self.before_publishing(flushed)
         if flushed.updates:
             self._then(flushed.updates)
         return flushed

@@ -164,7 +164,7 @@ class StepWriter:
 
     def _writers_of(self, topic: str) -> Iterator[Node]:
         """The steps whose results go to a topic."""
-        left: list[Node] = [source.node for source in self._sub_topology.sources]
+        left: list[Node] = [source.node for source in self._sub_topology.entries]
         seen: set[Node] = set()
         while left:
             node = left.pop()

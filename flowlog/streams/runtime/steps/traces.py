@@ -51,7 +51,7 @@ class TaskTraces:
         self._tracer = tracer
         self._app = app
         self._with_marks = {
-            source.topic.name for source in sub_topology.sources if source.is_repartition
+            source.topic.name for source in sub_topology.entries if source.is_repartition
         }
         self._open: dict[Place, Span] = {}
         self._of_records: dict[Place, Context] = {}

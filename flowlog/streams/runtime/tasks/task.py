@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from flowlog.streams.operators.gathering.inbox import turn_size
 from flowlog.streams.progress.inputs import Inputs, InputTopic, UnorderedInputs
 from flowlog.streams.progress.joint_marks import JointMarks
 from flowlog.streams.progress.merged_input import MergedInput
@@ -137,6 +138,9 @@ class Task:
         self.pipeline.bind(self.time_arguments)
         self.shares.start()
         self._first_rows = FirstRows(self.pipeline)
+        if (views := self.pipeline.views) is not None:
+            views.filling = lambda: self.shares.incomplete if self.shares.is_filling else ()
+            views.owes_first_rows = lambda: bool(self._first_rows)
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.hindrances.waits_for, wall_clock
         )
@@ -157,7 +161,11 @@ class Task:
         """Whether one of its tables can be queried. Raises StateError if a rebuild leaves it out."""
         if any(node.has_store and node.name == table for node in self._topology.off):
             raise kept_table_queried(table)
-        return self.is_loaded and table not in self.shares.incomplete
+        views = self.pipeline.views
+        is_filled = table not in self.shares.incomplete and (
+            views is None or views.has_answer(table)
+        )
+        return self.is_loaded and is_filled
 
     # Work
 
@@ -192,6 +200,8 @@ class Task:
         """
         if self.shares.holds_input or (self.calls.stages and self.calls.is_full):
             return 0
+        if self.has_rows_to_publish:
+            return 0
         self.pipeline.writer.failures.end_replay()
         if fired := self.wall_timers.fire(limit):
             self._is_dirty = True
@@ -213,6 +223,8 @@ class Task:
         """Process messages of the input whose turn it is; return how many."""
         if TRAIL.batches_left and not (self.calls.stages or self.pipeline.takes_frames):
             limit = TRAIL.limit(self.parts, limit)
+        if self.pipeline.views is not None:
+            limit = turn_size(self.inputs.topics[0].peek(0, limit)) or limit
         taken = self.inputs.take(limit, self.calls.allowed_count if self.calls.stages else None)
         if taken is None:
             return 0
@@ -247,7 +259,13 @@ class Task:
     @property
     def is_dirty(self) -> bool:
         """Whether there is anything to commit."""
-        return self._is_dirty or self.progress.needs_commit or self._owes_first_rows
+        has_changed = self._is_dirty or self.progress.needs_commit
+        return has_changed or self._owes_first_rows or self.has_rows_to_publish
+
+    @property
+    def has_rows_to_publish(self) -> bool:
+        """Whether it takes no input until commits have published the rows that its views hold."""
+        return self.pipeline.views is not None and self.pipeline.views.awaits_commit
 
     @property
     def _owes_first_rows(self) -> bool:
@@ -282,6 +300,7 @@ class Task:
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
         self.shares.flush()
+        self.outputs.end_parcel()
         if self.calls.stages:
             self.progress.marks.call_holds = self.calls.mark_holds()
         self.progress.write_marks(joint_marks)
@@ -313,6 +332,7 @@ class Task:
             member=member,
             reads_joint_marks=self._has_repartitions,
             passes_origins=any(node.events for node in self.sub_topology.stores),
+            channels=tuple(self.outputs.parcels.channels) if self.outputs.parcels else (),
             **self.progress.position_fields(),
             **self.shares.position_fields(),
         )

@@ -61,10 +61,12 @@ def plan_progress(
                 f"{len(read.writers)} tasks write {read.name}; the maximum is {WRITERS_MAX}",
                 hint="read topics with fewer partitions, or send them through one that has fewer",
             )
+    # Several steps may write the gather topic, and its reader does not go by time.
+    writes = {written.topic.name: written for written in sub_topology.writes}.values()
     return Plan(
         task=task_id,
         reads=reads,
-        writes=[_written(topology, task_id, written, counts) for written in sub_topology.writes],
+        writes=[_written(topology, task_id, written, counts) for written in writes],
         partition_counts=counts,
         follows_marks=follows_marks,
         needs_time=any(is_awaited(source.node) for source in sub_topology.sources),

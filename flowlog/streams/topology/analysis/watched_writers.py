@@ -127,10 +127,8 @@ def _topics_behind(topology: Topology, topic: str, own_inputs: Mapping[int, set[
 
 def _topics_written_by(part: SubTopology) -> set[str]:
     """The topics that its steps write, with `to=`, `late=` or a `ctx.send` that names the topic."""
-    segments = [source.segment for source in part.sources]
-    segments += [stage.segment for stage in part.stages if stage.segment is not None]
-    names = {topic.name for segment in segments for topic in segment.sinks.values()}
-    steps = [step for segment in segments for step, _ in segment.contexts.values()]
+    names = set(part.written_topics)
+    steps = [step for segment in part.segments for step, _ in segment.contexts.values()]
     for step in (*steps, *(stage.node for stage in part.stages)):
         if step.late_topic is not None:
             names.add(step.late_topic.name)

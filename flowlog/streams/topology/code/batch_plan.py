@@ -152,7 +152,9 @@ class _Planner:
             return BatchStep(node, selector, [self._step(child) for child in node.children])
         if written is None or self._source.is_repartition:
             raise _NeedsRecordsError
-        if written.topic.value_serde != self._serde or not all(map(leads_to_state, node.children)):
+        if written.destination.value_serde != self._serde or not all(
+            map(leads_to_state, node.children)
+        ):
             raise _NeedsRecordsError
         return BatchStep(node, selector, written=written, sole_reader=self._sole_reader(written))
 

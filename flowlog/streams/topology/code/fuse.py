@@ -62,7 +62,7 @@ from flowlog.streams.topology.graph.nodes import (
 from flowlog.streams.topology.graph.nodes.changes import ChangeStepNode
 from flowlog.streams.topology.graph.sink_rows import migrated_headers
 from flowlog.streams.topology.graph.table_rows import regrouper, subscriber
-from flowlog.streams.topology.graph.topics import Topic
+from flowlog.streams.topology.graph.topics import Topic, carrier_of
 from flowlog.streams.topology.graph.walks import has_state, leads_to_state
 from flowlog.streams.topology.segment import UNREAD, InputNames, Segment
 from flowlog.streams.windows.kinds import HoppingWindow
@@ -713,8 +713,8 @@ class Fuser(TimeWriter):
         self._unless_ahead(cursor, readers)
         verdicts = [cursor.is_ahead]
         if not self._has_marks:
-            sent = self._clock_of(topic)
-            is_ahead = self._move(sent, cursor, topic.name)
+            sent = self._clock_of(carrier_of(topic))
+            is_ahead = self._move(sent, cursor, carrier_of(topic).name)
             if not self._has_rows:
                 self._unless_ahead(replace(cursor, is_ahead=is_ahead), readers)
                 verdicts.append(is_ahead)

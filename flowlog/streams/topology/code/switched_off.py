@@ -48,6 +48,7 @@ def without_steps(topology: Topology, off: frozenset[Node], checks: RecordChecks
         replace(
             sub,
             sources=tuple(source_of(sub, source) for source in sub.sources),
+            channels=tuple(source_of(sub, source) for source in sub.channels),
             stages=tuple(stage_of(sub, stage) for stage in sub.stages),
         )
         for sub in topology.sub_topologies
@@ -67,16 +68,15 @@ class PartialFuser(Fuser):
         checks: RecordChecks | None = None,
     ) -> None:
         parts = topology.sub_topologies
-        written = {write.node: write.topic for sub in parts for write in sub.writes}
         super().__init__(
             name,
-            written,
+            sub_topology.destinations,
             has_marks=any(source.is_repartition for source in sub_topology.sources),
             shares_time=sub_topology.shares_time,
         )
         self._off, self._checks = off, checks or {}
         self._unread = {
-            source.topic.name for sub in parts for source in sub.sources if source.node in off
+            source.topic.name for sub in parts for source in sub.entries if source.node in off
         }
 
     def fuse_input(self, source: Source) -> Segment:

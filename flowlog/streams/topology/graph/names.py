@@ -10,6 +10,10 @@ from flowlog.errors import ConfigError
 
 UNREPORTED_SUFFIXES: Final = "-unreported", "-unreported-rows"
 """Of the stores that hold the failed rows of views."""
+HELD_SUFFIX: Final = "-flowlog-held"
+"""Of the store with the rows that a view has yet to publish."""
+INBOX: Final = "flowlog-views"
+"""The first step of the views' task, after which the gather topic is named too."""
 WALL_TIMERS_SUFFIX: Final = "-wall-timers"
 CRON_SUFFIX: Final = "-cron"
 ROUTED_SUFFIX: Final = "-flowlog-routed-repartition"
@@ -56,6 +60,11 @@ def checked_name(name: str, what: str) -> str:
 def repartition_topic(app: str, name: str) -> str:
     """The name of a repartition topic, as in Kafka Streams."""
     return f"{app}-{name}-repartition"
+
+
+def gather_topic(app: str) -> str:
+    """The repartition topic through which all gathered views get their input."""
+    return repartition_topic(app, INBOX)
 
 
 def routed_topic(app: str, topic: str) -> str:

@@ -88,6 +88,24 @@ class Topic(Generic[K, V]):
         return int(partition)
 
 
+class Channel(Topic[Any, Any]):
+    """Stands for the repartition topic of a gathered view's hop. It does not exist on the cluster.
+
+    Its rows travel in the parcels of the `carrier`, to a store that has the `changelog`.
+    """
+
+    def __init__(self, replaced: Topic[Any, Any], carrier: Topic[Any, Any], changelog: str) -> None:
+        super().__init__(
+            replaced.name, key_serde=replaced.key_serde, value_serde=replaced.value_serde
+        )
+        self.carrier, self.changelog = carrier, changelog
+
+
+def carrier_of(topic: Topic[Any, Any]) -> Topic[Any, Any]:
+    """The topic on the cluster that has the records of this topic or channel."""
+    return topic.carrier if isinstance(topic, Channel) else topic
+
+
 class TopicPattern(Topic[Any, Any]):
     """Stands for all topics whose whole name matches; see `patterns`.
 

@@ -88,6 +88,13 @@ class ExactRounding(Fact):
     form = "the exact rounding of floats"
 
 
+@dataclass(frozen=True)
+class Gathered(Fact):
+    """The store is in the views' task, and so has a single partition."""
+
+    form = "a place in the task of the gathered views"
+
+
 # Folds and steps with state
 
 

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from flowlog.client.topics import known_id
 from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.graph.type_forms import TypeForm, retyped_fields
+from flowlog.streams.topology.graph.wiring import Gathered
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .checksums import (
@@ -184,6 +185,7 @@ def wiring_of(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
         facts = [
             *node.wiring_facts(delays_ms[node]),
             *(node.in_view.facts if node.in_view else []),
+            *([Gathered()] if sub_topology.channels else []),
         ]
         texts[node.name] = tuple(sorted({fact.text for fact in facts}))
     return texts

@@ -41,9 +41,7 @@ class ViewNames:
         """
         if name in self._views or name in self._known:
             return self._views.get(name, "")
-        parts = (
-            r"(-[a-z]+)+-\d+(-.+)?|-(key|copies|identities|groups)|(-copies)?-unreported(-rows)?"
-        )
+        parts = r"(-[a-z]+)+-\d+(-.+)?|-(key|copies|identities|groups|flowlog-held)|(-copies)?-unreported(-rows)?"
         views = sorted({*self._views.values()}, key=len, reverse=True)
         return next(
             (view for view in views if re.fullmatch(f"{re.escape(view)}({parts})", name)), ""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
@@ -11,7 +11,7 @@ from flowlog.streams.topology.graph.nodes import (
     SourceNode,
     TableSourceNode,
 )
-from flowlog.streams.topology.graph.topics import Topic
+from flowlog.streams.topology.graph.topics import Channel, Topic
 from flowlog.streams.topology.graph.walks import (
     steps_in_task,
 )
@@ -32,7 +32,7 @@ class Compilation:
     declared: the topics that the app names, also if no step uses them.
     topology: the result so far.
     needless_repartitions: the steps that get no such topic; see `analysis.single_partition`.
-    repartitions: by the step that writes it, each repartition topic.
+    repartitions: by the step that writes it, each repartition topic or channel.
     readers: the step that reads each such topic, with the one that writes it.
     parts: the roots and readers of each sub-topology.
     """
@@ -53,9 +53,18 @@ class Compilation:
         """
         return [step for step in self.steps if isinstance(step, kind)]
 
+    def written_behind(self, root: Node) -> Mapping[Node, Topic[Any, Any]]:
+        """The `repartitions` as they apply in a root's task. The views' task writes no channel."""
+        if not isinstance(root.read_topic, Channel):
+            return self.repartitions
+        written = self.repartitions.items()
+        return {step: topic for step, topic in written if not isinstance(topic, Channel)}
+
     def steps_behind(self, roots: Iterable[Node]) -> list[Node]:
         """The steps of the task that reads these, in order."""
-        reached = {step for root in roots for step in steps_in_task(root, self.repartitions)}
+        reached = {
+            step for root in roots for step in steps_in_task(root, self.written_behind(root))
+        }
         return [step for step in self.steps if step in reached]
 
     def update(self, **fields: Any) -> None:

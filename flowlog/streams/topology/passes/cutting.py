@@ -13,7 +13,7 @@ from flowlog.streams.topology.graph.nodes import (
     Node,
     SourceNode,
 )
-from flowlog.streams.topology.graph.topics import Topic
+from flowlog.streams.topology.graph.topics import Channel, Topic
 from flowlog.streams.topology.graph.walks import (
     leads_to_state,
     steps_in_task,
@@ -26,15 +26,18 @@ def group_sources(app: Compilation) -> None:
     """Group the sources whose records meet in a table or a join, in the order of their first sources.
 
     Streams that are only merged do not have to be read together, nor to have as many partitions.
+    All channels are read by one task.
     """
     readers = {_reader(topic, writer): writer for writer, topic in app.repartitions.items()}
     app.readers.update(readers.items())
     roots: list[Root] = [*app.roots, *readers]
-    parts: list[tuple[list[Root], set[Node]]] = []
+    parts: list[tuple[list[Root], set[object]]] = []
     for root in roots:
-        steps = steps_in_task(root, app.repartitions)
-        members, stores = [root], {step for step in steps if step.has_store}
+        steps = steps_in_task(root, app.written_behind(root))
+        members, stores = [root], set[object](step for step in steps if step.has_store)
         stores |= {table for step in steps for table in step.tables_read}
+        if isinstance(root.topic, Channel):
+            stores.add(root.topic.carrier)
         separate = []
         for part in parts:
             if part[1].isdisjoint(stores):

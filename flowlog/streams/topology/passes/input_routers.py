@@ -61,7 +61,7 @@ def with_placement(topology: Topology, placement: Placement) -> Topology:
             continue
         _check_partitioners(topology.app, part, placement)
         routes |= {name: routed_topic(topology.app, name) for name in sorted(names)}
-        parts[part.number] = _behind_routers(topology, part, routes)
+        parts[part.number] = _behind_routers(part, routes)
         for source in part.sources:
             if source.topic.name in names:
                 parts.append(_router(topology, source, placement, len(parts)))
@@ -108,10 +108,9 @@ def _check_partitioners(app: str, part: SubTopology, placement: Placement) -> No
         )
 
 
-def _behind_routers(topology: Topology, part: SubTopology, routes: dict[str, str]) -> SubTopology:
+def _behind_routers(part: SubTopology, routes: dict[str, str]) -> SubTopology:
     """Its code is generated again, because marks now move its time."""
-    written = {write.node: write.topic for sub in topology.sub_topologies for write in sub.writes}
-    sources = []
+    written, sources = part.destinations, []
     for source in part.sources:
         topic = source.topic
         if not source.is_repartition:

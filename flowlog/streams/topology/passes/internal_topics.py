@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from flowlog.streams.topology.graph.names import HELD_SUFFIX
 from flowlog.streams.topology.graph.nodes import (
     Node,
     source_topics,
@@ -30,15 +31,21 @@ def add_internal_topics(app: Compilation) -> None:
     """The repartition topics first, as the changelogs are partitioned like them."""
     parts = app.topology.sub_topologies
     topics = [topic for part in parts for topic in _repartition_topics(part, app.readers)]
+    changelogs = []
     for part in parts:
         like = tuple(source.topic.name for source in part.sources)
         names = map(app.topology.changelog_of, part.stores)
-        topics += (InternalTopic(name, "changelog", _CHANGELOG, like) for name in names)
-    app.update(internal_topics=tuple(topics))
+        changelogs += [InternalTopic(name, "changelog", _CHANGELOG, like) for name in names]
+    # A worker that starts while another creates the topics must see these first; see `stored_views`.
+    changelogs.sort(key=lambda topic: not topic.name.endswith(f"{HELD_SUFFIX}-changelog"))
+    app.update(internal_topics=(*topics, *changelogs))
 
 
 def _repartition_topics(part: SubTopology, readers: Mapping[Node, Node]) -> Iterator[InternalTopic]:
     """They are partitioned like the topics that are read with them, or else like their sources."""
+    if part.channels:
+        yield InternalTopic(part.topics[0], "repartition", REPARTITION_CONFIG, (), partitions=1)
+        return
     own = [source for source in part.sources if source.is_repartition]
     writers = [readers[source.node] for source in own]
     direct = [source.topic.name for source in part.sources if not source.is_repartition]

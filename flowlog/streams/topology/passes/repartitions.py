@@ -24,10 +24,11 @@ def add_repartitions(app: Compilation) -> None:
         if step in app.needless_repartitions:
             continue
         if step.changes_key and any(map(leads_to_state, step.children)):
-            app.repartitions[step] = _repartition(app.topology.app, step)
+            app.repartitions[step] = repartition_of(app.topology.app, step)
 
 
-def _repartition(app: str, node: Node) -> Topic[Any, Any]:
+def repartition_of(app: str, node: Node) -> Topic[Any, Any]:
+    """The repartition topic that a step writes."""
     if node.key_serde is None or node.value_serde is None:
         raise TopologyError(
             f"the output types of {node.name} are not known",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from flowlog.streams.topology.analysis.delays import (
@@ -21,7 +22,7 @@ from flowlog.streams.topology.code.stages import compile_stage, joins_own_table,
 from flowlog.streams.topology.graph.nodes import (
     Node,
 )
-from flowlog.streams.topology.graph.topics import TopicPattern
+from flowlog.streams.topology.graph.topics import Channel, TopicPattern, carrier_of
 from flowlog.streams.topology.graph.walks import (
     steps_in_task,
     with_side_stores,
@@ -29,11 +30,13 @@ from flowlog.streams.topology.graph.walks import (
 from flowlog.streams.topology.topology import (
     Repartition,
     Source,
+    Stage,
     SubTopology,
     shares_time,
 )
 
 from .compilation import Compilation, Root
+from .gathering import gather_source, with_held_rows
 from .passing_rows import unreported_stores
 from .steps import check_unique
 
@@ -61,8 +64,11 @@ def warn_of_borrowed_time(app: Compilation) -> None:
 
 
 def _sub_topology(app: Compilation, number: int) -> SubTopology:
-    roots, readers, repartitions = app.parts[number], app.readers, app.repartitions
+    roots, readers = app.parts[number], app.readers
+    repartitions, is_views_task = app.written_behind(roots[0]), isinstance(roots[0].topic, Channel)
     steps = app.steps_behind(roots)
+    if is_views_task:
+        steps = list(with_held_rows(steps))
     steps += dict.fromkeys(history for step in steps if (history := step.history_read))
     # Steps fail while they are flushed, so the stores of their failures come last.
     steps += list(unreported_stores(steps))
@@ -83,7 +89,7 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
             moves_time=moves_time[root],
         )
 
-    return SubTopology(
+    part = SubTopology(
         number,
         tuple(map(source, roots)),
         stages=tuple(
@@ -93,6 +99,19 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
         ),
         writes=tuple(_written(step, repartitions) for step in repartitions if step in steps),
         pattern=roots[0].topic if isinstance(roots[0].topic, TopicPattern) else None,
+    )
+    return _behind_inbox(part) if is_views_task else part
+
+
+def _behind_inbox(part: SubTopology) -> SubTopology:
+    """The views' task reads the gather topic, and what it has as its sources are channels."""
+    root, inbox = gather_source([source.node for source in part.sources])
+    segment = Fuser(root.topic.name, {}, has_marks=True).fuse_source(root, is_repartition=True)
+    return replace(
+        part,
+        sources=(Source(root, segment, is_repartition=True),),
+        channels=part.sources,
+        stages=(Stage(inbox, None), *part.stages),
     )
 
 
@@ -112,11 +131,13 @@ def _has_stream(node: Node) -> bool:
 
 
 def _written(node: Node, repartitions: Repartitions) -> Repartition:
+    topic = repartitions[node]
     return Repartition(
-        repartitions[node],
+        carrier_of(topic),
         output_delay_ms(node, repartitions),
         grace_behind_ms(node),
         node,
         is_awaited=is_awaited(node),
         holders=frozenset(holders(node, repartitions)),
+        channel=topic if isinstance(topic, Channel) else None,
     )

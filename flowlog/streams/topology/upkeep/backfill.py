@@ -52,10 +52,10 @@ def origin_of(source: Source) -> Node | None:
 
 def targets_of(sub_topology: SubTopology, source: Source) -> dict[str, Node]:
     """A source's targets by name. For a repartition topic, it gives the step that writes the topic."""
-    written = {write.node: write.topic.name for write in sub_topology.writes}
+    written = {node: topic.name for node, topic in sub_topology.destinations.items()}
     targets: dict[str, Node] = {}
-    origin = origin_of(source)
-    left = [] if origin is None else [origin]
+    entries = sub_topology.channels if source in sub_topology.sources else ()
+    left = [origin for entry in entries or [source] if (origin := origin_of(entry)) is not None]
     while left:
         node = left.pop()
         for child in filter(leads_to_backfill, node.children):
@@ -71,7 +71,7 @@ def targets_of(sub_topology: SubTopology, source: Source) -> dict[str, Node]:
 def compile_path(sub_topology: SubTopology, source: Source, names: Collection[str]) -> Path:
     """The code that carries a source's records to these targets, and nowhere else."""
     targets = {node for name, node in targets_of(sub_topology, source).items() if name in names}
-    written = {write.node: write.topic for write in sub_topology.writes}
+    written = sub_topology.destinations
     repartitions: dict[Node, Topic[Any, Any]] = {}
     originals: dict[Node | None, Node] = {}
     origin = origin_of(source)
@@ -121,8 +121,8 @@ def steps_left_out(
     if not only and not filled:
         return frozenset()
     parts = topology.sub_topologies
-    sources = {source.topic.name: source.node for part in parts for source in part.sources}
-    written = {write.node: write.topic.name for part in parts for write in part.writes}
+    sources = {source.topic.name: source.node for part in parts for source in part.entries}
+    written = {write.node: write.destination.name for part in parts for write in part.writes}
     off: set[Node] = set()
 
     def visit(node: Node, target: str) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
+from flowlog.streams.topology.graph.names import HELD_SUFFIX
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.walks import reachable, steps_from
 from flowlog.streams.topology.topology import SubTopology, Topology, all_steps
@@ -63,24 +64,25 @@ def steps_behind(sub_topology: SubTopology) -> set[Node]:
 def _needed_for(topology: Topology, targets: Iterable[Node]) -> set[Node]:
     """The stores among the targets, and all steps that give them records, rows or their time."""
     steps = all_steps(topology)
-    histories = [node for _, node in topology.stores() if node.keeps_earlier_rows]
+    companions = [node for _, node in topology.stores() if node.keeps_earlier_rows]
+    companions += [node for _, node in topology.stores() if node.name.endswith(HELD_SUFFIX)]
     failures = [node for _, node in topology.stores() if node.failing_steps]
     writers = {
         source.node: written.node
         for sub in topology.sub_topologies
         for written in sub.writes
-        for source in topology.sub_topology_of(written.topic.name).sources
-        if source.topic.name == written.topic.name
+        for source in topology.sub_topology_of(written.topic.name).entries
+        if source.topic.name == written.destination.name
     }
     behind = [(sub, steps_behind(sub)) for sub in topology.sub_topologies]
 
     def needs(node: Node) -> Iterator[Node]:
         yield from (step for step in steps if node in step.children)
         yield from (*node.tables_read, *node.side_stores)
-        yield from (history for history in histories if history.served_step is node)
+        yield from (store for store in companions if store.served_step is node)
         yield from (store for store in failures if node in store.failing_steps)
         yield from (writer for reader, writer in writers.items() if reader is node)
-        yield from (history.served_step for history in histories if history is node)
+        yield from (store.served_step for store in companions if store is node)
         if node.time.affects_results:
             for sub, later in behind:
                 if node in later:

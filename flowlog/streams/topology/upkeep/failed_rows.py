@@ -32,7 +32,7 @@ def is_packed_row(serde: Serde[Any]) -> bool:
 
 def packed_topics(sub_topology: SubTopology) -> dict[str, Serde[Any]]:
     """The serdes of its repartition topics whose values are such tuples."""
-    topics = (source.topic for source in sub_topology.sources if source.is_repartition)
+    topics = (source.topic for source in sub_topology.entries if source.is_repartition)
     return {topic.name: topic.value_serde for topic in topics if is_packed_row(topic.value_serde)}
 
 

@@ -21,7 +21,7 @@ from flowlog.streams.topology.topology import Topology, all_steps
 def keyed_stores(topology: Topology) -> list[StoreNode]:
     """The steps that keep state by key, each after the steps that feed it."""
     steps = all_steps(topology)
-    return [node.store for node in steps if node.store and not node.is_clock]
+    return [node.store for node in steps if node.store and node.store.has_keys]
 
 
 def record_sides(node: Node) -> tuple[int, ...]:

@@ -39,7 +39,7 @@ def gets_source_value(sub_topology: SubTopology, topic: str, step: Node) -> bool
     """Whether the step gets the values of a topic as they are, by whichever way they come."""
     sources = [
         source.node
-        for source in sub_topology.sources
+        for source in sub_topology.entries
         if topic in (source.topic.name, source.node.topic.name)
     ]
     return {same for node, same in routes(sub_topology, sources) if node is step} == {True}
@@ -56,10 +56,10 @@ def steps_done(
     if not counted and not has_results:
         return frozenset()
     sources = {
-        source.topic.name: source.node for sub in topology.sub_topologies for source in sub.sources
+        source.topic.name: source.node for sub in topology.sub_topologies for source in sub.entries
     }
     readers = {
-        written.node: sources[written.topic.name]
+        written.node: sources[written.destination.name]
         for sub in topology.sub_topologies
         for written in sub.writes
     }

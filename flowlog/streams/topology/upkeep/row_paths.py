@@ -22,7 +22,7 @@ def compile_rows(sub_topology: SubTopology, table: StoreNode, steps: Collection[
     own = table.as_updates()
     own.children = [child for child in table.children if child in steps]
     has_marks = any(source.is_repartition for source in sub_topology.sources)
-    repartitions = {written.node: written.topic for written in sub_topology.writes}
+    repartitions = sub_topology.destinations
     name = f"rows of {table.name} for {', '.join(child.name for child in own.children)}"
     return Fuser(
         name, repartitions, has_marks=has_marks, shares_time=sub_topology.shares_time

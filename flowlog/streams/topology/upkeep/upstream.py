@@ -71,13 +71,8 @@ def topics_by_hop(topology: Topology, number: int) -> list[list[str]]:
     """The topics that lead to a sub-topology, the farthest first. A loop is gone round a few times."""
     inputs = defaultdict[str, set[str]](set)
     for part in topology.sub_topologies:
-        segments = [
-            *(source.segment for source in part.sources),
-            *(stage.segment for stage in part.stages),
-        ]
-        for segment in filter(None, segments):
-            for written in segment.sinks.values():
-                inputs[written.name].update(part.topics)
+        for name in part.written_topics:
+            inputs[name].update(part.topics)
     hops: list[list[str]] = []
     topics, seen = set(topology.sub_topologies[number].topics), set[str]()
     while topics and len(hops) <= len(seen):

@@ -10,6 +10,7 @@ from flowlog.streams.control.commands.driver import PlannedCommand
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.logs.erasure_log import ErasureLog, input_ends, partitions_behind
 from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.logs.stored_views import with_view_plans
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
 from flowlog.streams.control.resources.letters import drop_erased_letters
 from flowlog.streams.control.waiting import Pause, Report, wait_for_workers
@@ -34,6 +35,7 @@ def prepare_forget(
     Applying it waits until all tasks have committed their deletes, and returns the number of
     letters that it dropped.
     """
+    topology = with_view_plans(admin, topology)
 
     def apply(plan: ForgetPlan) -> int:
         request = _checked(admin, topology, plan.request)

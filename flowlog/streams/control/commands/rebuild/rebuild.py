@@ -35,6 +35,7 @@ from flowlog.streams.control.checks.returned_sinks import returned_sinks
 from flowlog.streams.control.logs.app_logs import VersionLog, mark_partly_built
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.logs.resync import wait_for_resyncs
+from flowlog.streams.control.logs.stored_views import for_rebuild
 from flowlog.streams.control.planning.change_survey import live_inventory
 from flowlog.streams.control.planning.corrections import refuse_stale_rows, refuse_stale_windows
 from flowlog.streams.control.planning.rebuild_input import input_gaps, refuse_gaps, survey_input
@@ -44,8 +45,10 @@ from flowlog.streams.control.planning.rebuild_plan import (
     RebuildOptions,
     RebuildPlan,
     plan_rebuild,
+    stores_to_keep,
 )
 from flowlog.streams.control.resources.inventory import (
+    Inventory,
     state_folders,
     take_inventory,
     version_inventory,
@@ -58,6 +61,7 @@ from flowlog.streams.refusals import RESET, switch_blocked
 from flowlog.streams.stored.positions import NOTHING_READ
 from flowlog.streams.stored.versions import PreviousVersion, Versions
 from flowlog.streams.topology.graph.names import application_id, cron_topic, name_and_version
+from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.topology import Topology
 
 from .connector_checks import check_connectors
@@ -105,7 +109,7 @@ class Rebuild:
         """Does not connect yet; `report` receives progress messages. See `RebuildOptions`."""
         self._admin, self._clock = admin, admin.clock
         self.options = RebuildOptions(**options)
-        self._topology = topology
+        self._code = self._topology = topology
         self._state_dir = state_dir
         self._report = report
         self.app, self.version = name_and_version(topology.app)
@@ -133,9 +137,8 @@ class Rebuild:
         live = application_id(self.app, versions.live)
         followed = self._topics_read_by(live)
         state = state_folders(self._state_dir, live)
-        self._topology = as_placed(self._admin, self._topology)
-        admin, topology = self._admin, self._topology
-        inventory = live_inventory(admin, self.app, versions.live)
+        admin, inventory = self._admin, live_inventory(self._admin, self.app, versions.live)
+        topology = self._topology = self._placed(inventory)
         letters = [
             letter
             for letter in AppLetters(admin, live, topology).of_version(live)
@@ -152,6 +155,21 @@ class Rebuild:
             for problem in returned_sinks(admin, topology, inventory):
                 raise problem
         return plan
+
+    @property
+    def topology(self) -> Topology:
+        """The new version as of the last `plan`."""
+        return self._topology
+
+    def _placed(self, live: Inventory) -> Topology:
+        """The new version on this cluster. The views that it computes anew are planned anew."""
+        topology = as_placed(self._admin, self._code)
+        if self.options.kind != "rebuild":
+            return topology
+        kept = stores_to_keep(topology, live, self.options.tables)
+        return with_placement(
+            for_rebuild(self._admin, self._code, live.app, kept), topology.placement
+        )
 
     @contextmanager
     def apply(

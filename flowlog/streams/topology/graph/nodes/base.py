@@ -124,6 +124,7 @@ class ViewPart:
     may_fail: the step takes changing rows, and its expressions can fail for some.
     only_reads: the view shows no list, struct or JSON, which a later step could change. Its
         functions get copies.
+    is_partitioned: the user has asked not to gather the view in one task.
     """
 
     view: str
@@ -138,6 +139,7 @@ class ViewPart:
     has_grace: bool = False
     may_fail: bool = False
     only_reads: bool = False
+    is_partitioned: bool = False
     rounding: ViewRounding = field(default_factory=ViewRounding)
 
     @property
@@ -580,6 +582,8 @@ class StoreNode(OperatorNode, ABC):
     first_key: bytes | None = None
 
     has_store = True
+    has_keys = True
+    """Whether its rows belong to keys, so that an erasure has to visit it."""
     has_user_keys = False
     """Whether its store has keys of a type that the user chose, and may change."""
     uses_blocks = False

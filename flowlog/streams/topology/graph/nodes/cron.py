@@ -24,6 +24,7 @@ class CronNode(StoreNode):
 
     kind = "cron"
     is_clock = True
+    has_keys = False
     is_table = False
     emits_results = True
     reads_values = False

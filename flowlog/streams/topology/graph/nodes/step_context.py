@@ -53,6 +53,7 @@ class StepContext:
     new_ctx: makes an `fl.Ctx` that shows keys of this serde.
     resource: returns the object for a parameter `fl.Resource[T]`.
     keyring: returns the secrets of an erasable aggregate, given its name and their topic.
+    topic_ids: of the app's topics; "" where the cluster has none.
     stores: the task's, by name.
     delays_ms: `Stage.delay_ms` of each of the task's stages.
     """
@@ -70,6 +71,7 @@ class StepContext:
     wall_clock: Callable[[], int]
     expects_records: Callable[[], bool]
     partition_of: Callable[[str, bytes], int]
+    topic_ids: Mapping[str, str]
     stores: Mapping[str, Store]
     delays_ms: Mapping[Node, int | None]
     keyring: Callable[[str, str], Keyring]

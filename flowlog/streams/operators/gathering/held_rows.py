@@ -1,0 +1,191 @@
+"""Keeps the changes of a view's table unpublished while they belong to no true answer.
+
+The views' task commits in bounded steps, so a commit may come in the middle of a large change. The table's
+operator goes on as usual, but what it flushes goes to a second store. Queries, changelog and outputs do not
+see that. Suppose that a new rate meets three orders of 10, and each commit gets to only one of them:
+
+    commit    the operator's total    held    the table, as readers see it
+    1         31                      31      30
+    2         32                      32      30
+    3         33                      33      30       the steps before it have *settled*
+    4         33                              33
+
+The second store has these rows:
+
+    "m"          ->  the `Hold`
+    "r" | key    ->  "+" and the table's state; or "-" for a row that is to be deleted
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from enum import IntEnum
+from heapq import merge
+from itertools import groupby, islice
+from operator import itemgetter
+from typing import Any, Final
+
+from flowlog.streams.operators.operator import Operator, Results
+from flowlog.streams.records import Tombstone
+from flowlog.streams.state.entry import Flushed, Update, pack_value, unpack_value
+from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
+from flowlog.streams.state.store import Store, prefix_end
+
+_HOLD: Final = b"m"
+_ROWS: Final = b"r"
+_PUBLISHED_BYTES_MAX: Final = 16 << 20
+
+HELD_ROWS_LAYOUT: Final = StoreLayout(RowKind("held row", PARTITION, Expiry.WHEN_DUE))
+
+
+class Hold(IntEnum):
+    """What a view's table shows, given the rows that are held for it."""
+
+    NONE = 0
+    """It shows the latest answer."""
+    EARLIER_ANSWER = 1
+    MIXED_ANSWERS = 2
+    """Some held rows have been published. Each row is true, but a scan would mix two answers."""
+    NO_ANSWER = 3
+    """The rows of its backfill are held."""
+
+
+class HeldRows(Operator):
+    """The rows that one view's table has yet to publish.
+
+    It is `due` until the next commit can publish them, so its task takes no further input.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        table_store: Store,
+        result_of: Callable[[bytes], tuple[int, bytes]],
+        decode: Callable[[bytes], Any],
+    ) -> None:
+        """`result_of` splits a stored value of the table into its time and what `decode` takes."""
+        super().__init__()
+        self._store, self._table_store = store, table_store
+        self._result_of, self._decode = result_of, decode
+        stored = store.get(_HOLD)
+        self.hold = Hold.NONE if stored is None else Hold(unpack_value(stored)[1][0])
+        """As of the last flush."""
+        self.stored_hold = self.hold
+        self.is_filling: Callable[[], bool] = lambda: False
+        """Whether a backfill has yet to bring rows to the view. The task sets it."""
+        self.settle: Callable[[], bool] = lambda: True
+        """Takes a step of work that no other job would do, and returns whether none is left."""
+        self._flushed = Flushed()
+        self._next_key = _ROWS
+        """No held row lies before it. Deleted rows would slow each further scan down."""
+
+    def exchange(self, flushed: Flushed, *, is_settled: bool) -> None:
+        """Replace what the table has flushed by what it may publish."""
+        if is_settled and not self.hold:
+            return
+        if flushed.changes:
+            self._keep(flushed)
+        elif is_settled:
+            self._publish(flushed)
+
+    @property
+    def awaits_commit(self) -> bool:
+        """Whether it has rows that only the work under way keeps from being published."""
+        return bool(self.hold) and not self.is_filling()
+
+    def take_due(self, limit: int) -> Results:
+        if self.settle():
+            self.due = None
+        return ()
+
+    def flush(self) -> Flushed:
+        if self.hold != self.stored_hold:
+            self._write(_HOLD, bytes([self.hold]) if self.hold else None, 0)
+        self.due = iter(()) if self.awaits_commit else None
+        flushed, self._flushed = self._flushed, Flushed()
+        return flushed
+
+    def written(self, stream_time_ms: int) -> None:
+        self.stored_hold = self.hold
+
+    def cached_count(self) -> int:
+        return 0
+
+    def _keep(self, flushed: Flushed) -> None:
+        times_ms = {key: time_ms for key, _, time_ms in flushed.changelog}
+        for key, stored in flushed.changes:
+            if stored is not None:
+                time_ms, state = unpack_value(stored)
+                self._write(_ROWS + key, b"+" + state, time_ms)
+            else:  # Nothing may be left of a key that was never published, as after an erasure.
+                is_published = self._table_store.get(key) is not None
+                self._write(_ROWS + key, b"-" if is_published else None, times_ms[key])
+        flushed.changes, flushed.changelog, flushed.updates = [], [], []
+        self.hold = max(self.hold, Hold.NO_ANSWER if self.is_filling() else Hold.EARLIER_ANSWER)
+        self._next_key = _ROWS
+
+    def _publish(self, flushed: Flushed) -> None:
+        rows, size_bytes = self._store.scan(self._next_key, prefix_end(_ROWS)), 0
+        for row_key, held in islice(rows, self.step_rows):
+            key, time_ms = row_key[len(_ROWS) :], unpack_value(held)[0]
+            stored = _table_value(held)
+            flushed.changes.append((key, stored))
+            flushed.changelog.append((key, stored and unpack_value(stored)[1], time_ms))
+            if update := self._update(key, stored, time_ms):
+                flushed.updates.append(update)
+            self._write(row_key, None, time_ms)
+            self._next_key = row_key + b"\0"
+            if (size_bytes := size_bytes + len(held)) >= _PUBLISHED_BYTES_MAX:
+                break
+        has_more = next(rows, None) is not None
+        self.hold = max(self.hold, Hold.MIXED_ANSWERS) if has_more else Hold.NONE
+
+    def _update(self, key: bytes, stored: bytes | None, time_ms: int) -> Update | None:
+        """The update that takes the later steps from the published row to this one."""
+        before = self._table_store.get(key)
+        old, new = (value and self._result_of(value)[1] for value in (before, stored))
+        if old == new:
+            return None
+        return key, Tombstone if new is None else self._decode(new), time_ms, new, old
+
+    def _write(self, row_key: bytes, value: bytes | None, time_ms: int) -> None:
+        stored = None if value is None else pack_value(time_ms, value)
+        self._flushed.changes.append((row_key, stored))
+        self._flushed.changelog.append((row_key, value, time_ms))
+
+
+class WithHeldRows:
+    """The store of a view's table as its operator sees it: the held rows replace the published ones."""
+
+    def __init__(
+        self, table_store: Store, held_store: Store, is_holding: Callable[[], bool]
+    ) -> None:
+        self._table_store, self._held_store, self._is_holding = table_store, held_store, is_holding
+
+    def get(self, key: bytes) -> bytes | None:
+        held = self._held_store.get(_ROWS + key) if self._is_holding() else None
+        return self._table_store.get(key) if held is None else _table_value(held)
+
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        return list(map(self.get, keys)) if self._is_holding() else self._table_store.get_many(keys)
+
+    def scan(self, begin: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        held_end = prefix_end(_ROWS) if end is None else _ROWS + end
+        held_rows = (
+            (row_key[len(_ROWS) :], _table_value(held))
+            for row_key, held in self._held_store.scan(_ROWS + begin, held_end)
+        )
+        by_key = itemgetter(0)
+        both = merge(held_rows, self._table_store.scan(begin, end), key=by_key)
+        for key, rows in groupby(both, by_key):
+            if (stored := next(rows)[1]) is not None:
+                yield key, stored
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._table_store, name)
+
+
+def _table_value(held: bytes) -> bytes | None:
+    """From a held row, the value that the table's store gets; None deletes."""
+    time_ms, value = unpack_value(held)
+    return pack_value(time_ms, value[1:]) if value[:1] == b"+" else None

@@ -1,0 +1,92 @@
+"""The format of a *parcel*: all rows that one commit of a task sends to the views' task.
+
+A parcel has one or more *parts*, each of which is a record in the gather topic. Its key names the writing
+task, whose parcels never overlap. Its value has a *load* for each channel that it carries rows of:
+
+    msgpack: [is last part, [[channel, changelog, changelog id, [[key, value, time ms, headers], …]], …]]
+
+A *channel* stands for the repartition topic that a step would write if its view were partitioned.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.streams.records import Headers
+
+PART_BYTES: Final = 200_000
+"""Only a part with a single row is larger."""
+_CREATE_TIME: Final = 1
+
+
+class Load(msgspec.Struct, array_like=True, frozen=True):
+    """The encoded rows of one channel in one part.
+
+    changelog, changelog_id: of the store that they go to. They tell a view from an earlier one of its name.
+    """
+
+    channel: str
+    changelog: str
+    changelog_id: str
+    rows: msgspec.Raw
+
+
+class Part(msgspec.Struct, array_like=True, frozen=True):
+    """The value of one record in the gather topic."""
+
+    is_last: bool
+    loads: list[Load]
+
+
+class ParcelRow(msgspec.Struct, array_like=True, gc=False):
+    """A row of a parcel. To the steps it is a message of its channel, at the offset of its part."""
+
+    row_key: bytes | None
+    row_value: bytes | None
+    time_ms: int
+    row_headers: list[tuple[str, Any]] | None
+    channel: str = ""
+    part_offset: int = 0
+
+    def key(self) -> bytes | None:
+        return self.row_key
+
+    def value(self) -> bytes | None:
+        return self.row_value
+
+    def timestamp(self) -> tuple[int, int]:
+        return _CREATE_TIME, self.time_ms
+
+    def headers(self) -> Headers | None:
+        return self.row_headers
+
+    def topic(self) -> str:
+        return self.channel
+
+    def partition(self) -> int:
+        return 0
+
+    def offset(self) -> int:
+        return self.part_offset
+
+
+pack: Final = msgspec.msgpack.Encoder().encode
+unpack_part: Final = msgspec.msgpack.Decoder(Part).decode
+_unpack_rows: Final = msgspec.msgpack.Decoder(list[ParcelRow]).decode
+
+
+def pack_rows(rows: Iterable[tuple[Any, ...]]) -> msgspec.Raw:
+    """Encode output rows, which begin with key, value, time and headers."""
+    return msgspec.Raw(pack([row[:4] for row in rows]))
+
+
+def unpack_rows(load: Load, part_offset: int) -> list[ParcelRow]:
+    """The rows of a load, as messages."""
+    rows, channel = _unpack_rows(load.rows), load.channel
+    for row in rows:
+        row.channel = channel
+        row.part_offset = part_offset
+    return rows

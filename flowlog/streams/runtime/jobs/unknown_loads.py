@@ -1,0 +1,56 @@
+"""Deletes the rows that the views' task has kept for a view that it lacks, once that view's state is deleted.
+
+See `Inbox` for why it keeps them. It looks once, when the task starts.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flowlog.client.topics import ids_differ
+from flowlog.streams.operators.gathering.inbox import Inbox
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import TaskPosition
+
+from .job import IsOver, Job, Need
+
+
+class UnknownLoadsShare(Share):
+    """The job's state in one task: its inbox, while that has unknown loads to look at."""
+
+    inbox: Inbox | None = None
+
+    def start(self) -> None:
+        for stage in self.task.pipeline.operator_stages[:1]:
+            if isinstance(stage.operator, Inbox) and stage.operator.unknown_loads:
+                self.inbox = stage.operator
+
+
+class UnknownLoadsJob(Job[UnknownLoadsShare]):
+    """Asks the cluster whether the changelogs of the unknown loads still exist."""
+
+    name = "the rows of removed views"
+
+    def join(self, task: Task, last: TaskPosition) -> UnknownLoadsShare:
+        return UnknownLoadsShare(task)
+
+    def poll(self, shares: Sequence[UnknownLoadsShare]) -> Sequence[UnknownLoadsShare]:
+        return [share for share in shares if share.inbox is not None]
+
+    def need(self, share: UnknownLoadsShare) -> Need:
+        return Need.TURN
+
+    def step(self, share: UnknownLoadsShare, is_over: IsOver) -> bool:
+        inbox = share.inbox
+        assert inbox is not None, "it was polled"
+        with self._asking_cluster():
+            topics = self._links.admin.describe_topics({name for name, _ in inbox.unknown_loads})
+            for name, topic_id in list(inbox.unknown_loads):
+                if name not in topics or ids_differ(topic_id, topics[name].topic_id):
+                    inbox.discard_unknown((name, topic_id))
+                    share.task.progress.needs_commit = True
+            share.inbox = None
+        return share.inbox is None

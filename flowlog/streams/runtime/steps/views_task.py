@@ -1,0 +1,163 @@
+"""Tells the views in the views' task when they may publish; see `topology/passes/gathering.py`.
+
+A view has *settled* when no step before its table has work left. Its rows are then the exact answer for the
+parcels that the task has taken, at one reading of the clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+from flowlog.streams.operators.changing_rows.clock_rows import ClockRows
+from flowlog.streams.operators.gathering.held_rows import HeldRows, Hold, WithHeldRows
+from flowlog.streams.state.entry import Flushed
+from flowlog.streams.state.store import Store
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.nodes.gathering import HeldRowsNode
+from flowlog.streams.topology.graph.walks import reachable
+from flowlog.streams.topology.topology import SubTopology
+
+from .stages import OperatorStage
+
+if TYPE_CHECKING:
+    from .pipeline import Pipeline
+
+
+@dataclass(slots=True)
+class _View:
+    """A view's table in the views' task.
+
+    stages: its own, and all that its rows depend on.
+    earlier: the views that it reads.
+    mixed_count: how often it has begun to show a mix of two answers.
+    """
+
+    held: HeldRows
+    stages: Sequence[OperatorStage]
+    earlier: Sequence[HeldRows]
+    mixed_count: int = 0
+
+
+class ViewsTask:
+    """The part of a `Pipeline` that only the views' task has."""
+
+    def __init__(self, sub_topology: SubTopology, wall_clock: Callable[[], int]) -> None:
+        self._held_nodes = {
+            node.table: node for node in sub_topology.stores if isinstance(node, HeldRowsNode)
+        }
+        self._wall_clock = wall_clock
+        self._now_ms = wall_clock()
+        self._views: dict[str, _View] = {}
+        self._clocks: list[OperatorStage] = []
+        self.filling: Callable[[], Collection[str]] = lambda: ()
+        """The stores that a backfill has yet to bring rows to. The task sets it."""
+        self.owes_first_rows: Callable[[], bool] = lambda: False
+        """Whether a total lacks the row that it has before any input. The task sets it."""
+
+    def stores_for(self, node: Node, stores: Mapping[str, Store]) -> Mapping[str, Store]:
+        """The task's stores as a step's operator sees them."""
+        if (held := self._held_nodes.get(cast(Any, node))) is None:
+            return stores
+        is_holding = partial(self._has_stored_rows, node.name)
+        store = WithHeldRows(stores[node.name], stores[held.name], is_holding)
+        return {**stores, node.name: cast(Store, store)}
+
+    def bind(self, pipeline: Pipeline) -> None:
+        """Put each view's held rows between its table and the commit."""
+        stages: dict[Node, OperatorStage] = {
+            stage.node: stage for stage in pipeline.operator_stages
+        }
+        inbox = pipeline.operator_stages[0]
+        self._clocks = [stage for stage in stages.values() if isinstance(stage.operator, ClockRows)]
+        for table, held_node in self._held_nodes.items():
+            if not isinstance(held := stages[held_node].operator, HeldRows):
+                continue  # A rebuild leaves the view out.
+            before = reachable([table], lambda step: (*step.parents, *step.tables_read))
+            earlier = [
+                self._views[step.name].held for step in before - {table} if self._is_view(step)
+            ]
+            view = _View(held, [inbox, *(stages[step] for step in before & stages.keys())], earlier)
+            self._views[table.name] = view
+            held.is_filling = partial(self._is_filling, view)
+            held.settle = self._tick
+            stages[table].before_publishing = partial(self._exchange, view)
+
+    # Publishing
+
+    @property
+    def awaits_commit(self) -> bool:
+        """Whether a view holds rows. With further input first, it might never get to publish them."""
+        return any(view.held.awaits_commit for view in self._views.values())
+
+    def has_answer(self, table: str) -> bool:
+        """Whether a table can be queried. Any thread may ask."""
+        view = self._views.get(table)
+        return view is None or Hold.NO_ANSWER not in (view.held.hold, view.held.stored_hold)
+
+    def answer_number(self, table: str) -> int | None:
+        """None while a table shows a mix of two answers, and another number afterwards.
+
+        A snapshot has one answer if this is the same number before and after it is taken. Any thread may ask.
+        """
+        if (view := self._views.get(table)) is None:
+            return 0
+        is_mixed = max(view.held.hold, view.held.stored_hold) >= Hold.MIXED_ANSWERS
+        return None if is_mixed else view.mixed_count
+
+    def _is_view(self, step: Node) -> bool:
+        return step in self._held_nodes and step.name in self._views
+
+    def _has_stored_rows(self, table: str) -> bool:
+        view = self._views.get(table)
+        return view is None or bool(view.held.stored_hold)
+
+    def _is_filling(self, view: _View) -> bool:
+        names = self.filling()
+        return bool(names) and any(stage.node.name in names for stage in view.stages)
+
+    def _exchange(self, view: _View, flushed: Flushed) -> None:
+        held = view.held
+        if flushed.changes or held.hold:
+            was_mixed = held.hold >= Hold.MIXED_ANSWERS
+            held.exchange(flushed, is_settled=self._is_settled(view))
+            view.mixed_count += held.hold >= Hold.MIXED_ANSWERS and not was_mixed
+
+    def _is_settled(self, view: _View) -> bool:
+        if (
+            any(held.hold for held in view.earlier)
+            or self._is_filling(view)
+            or self.owes_first_rows()
+        ):
+            return False
+        return not any(
+            stage.operator.due is not None or _has_due_rows(stage) for stage in view.stages
+        )
+
+    # The clock
+
+    def now_ms(self) -> int:
+        """The one reading of the wall clock that all steps go by."""
+        return self._now_ms
+
+    def maybe_read_clock(self) -> None:
+        """Read the clock again, unless the views have yet to publish what they show at the last reading."""
+        if self.awaits_commit or any(map(_has_due_rows, self._clocks)):
+            return
+        self._now_ms = self._wall_clock()
+        # After a small step back, a step stays at the latest time that it has shown. All must agree on it.
+        shown_ms = (cast(ClockRows, stage.operator).now_ms() for stage in self._clocks)
+        self._now_ms = max(shown_ms, default=self._now_ms)
+
+    def _tick(self) -> bool:
+        """Update some rows that the clock has made due; return whether there were none."""
+        stage = next(filter(_has_due_rows, self._clocks), None)
+        if stage is not None:
+            cast(ClockRows, stage.operator).tick()
+        return stage is None
+
+
+def _has_due_rows(stage: OperatorStage) -> bool:
+    return isinstance(stage.operator, ClockRows) and stage.operator.is_due

@@ -1,0 +1,210 @@
+"""Decides which SQL views are *gathered* in the views' task, and which stay partitioned.
+
+A *hop* is a step that hands its records to another task: it changes the key before a store, or it leads to a
+view's clock. See `passes/gathering.py` for what becomes of the hops of a gathered view.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.walks import (
+    follows_changes,
+    leads_to_state,
+    reachable,
+    steps_from,
+    steps_in_task,
+)
+
+from .delays import is_guarded
+
+_ASKED: Final = "it has partitioned=True"
+_STORED: Final = "its state is partitioned, until it is rebuilt"
+
+
+@dataclass(frozen=True, slots=True)
+class ViewPlan:
+    """How a view with hops runs.
+
+    flaw: why it may show rows that were never true; "" if it cannot.
+    hops: those of its steps.
+    stores: the names of those of its steps that have a store.
+    """
+
+    is_gathered: bool
+    flaw: str
+    hops: tuple[Node, ...]
+    stores: tuple[str, ...]
+
+
+def plan_views(
+    roots: Sequence[Node],
+    steps: Sequence[Node],
+    writers: Collection[Node],
+    stored: Mapping[str, bool],
+) -> dict[str, ViewPlan]:
+    """The plan of each view that has hops.
+
+    Args:
+        writers: the steps that would write a repartition topic if no view were gathered.
+        stored: for the views that have state, whether it is gathered.
+    """
+    return _Planner(roots, steps, writers, stored).plans()
+
+
+class _Planner:
+    """Begins with the views that could show a false row, and takes out those that cannot be gathered."""
+
+    def __init__(
+        self,
+        roots: Sequence[Node],
+        steps: Sequence[Node],
+        writers: Collection[Node],
+        stored: Mapping[str, bool],
+    ) -> None:
+        self._roots, self._writers, self._stored = roots, writers, stored
+        self._hops = defaultdict[str, list[Node]](list)
+        self._stores = defaultdict[str, list[str]](list)
+        self._results: dict[str, Node] = {}
+        for step in steps:
+            if step.in_view is None:
+                continue
+            self._results[step.in_view.view] = step  # The steps are in order.
+            if step.has_store:
+                self._stores[step.in_view.view].append(step.name)
+            if step in writers or any(child.time.shows_present for child in step.children):
+                self._hops[step.in_view.view].append(step)
+        self._all_hops = {hop for hops in self._hops.values() for hop in hops}
+        self._obstacles = {view: why for view in self._hops if (why := self._own_obstacle(view))}
+
+    def plans(self) -> dict[str, ViewPlan]:
+        while obstacles := dict(self._shared_obstacles(gathered := self._wanted())):
+            self._obstacles |= obstacles
+        return {
+            view: ViewPlan(
+                view in gathered, self._flaw(view, gathered), tuple(hops), tuple(self._stores[view])
+            )
+            for view, hops in self._hops.items()
+        }
+
+    def _wanted(self) -> set[str]:
+        free = self._hops.keys() - self._obstacles.keys()
+        views = {view for view in free if self._stored.get(view) or self._may_be_false(view)}
+        for view in list(views):
+            views.update(self._views_read_by(view, through=free))
+        return views & free
+
+    def _steps_before(self, view: str, through: Collection[str]) -> set[Node]:
+        """The view's steps and the earlier ones, back to the hops that are not those of these views."""
+
+        def earlier(step: Node) -> Iterable[Node]:
+            is_other_hop = step in self._all_hops or step in self._writers
+            if is_other_hop and step.public_name not in through:
+                return ()
+            return *step.parents, *step.tables_read
+
+        return reachable([self._results[view]], earlier)
+
+    def _views_read_by(self, view: str, through: Collection[str]) -> set[str]:
+        return {hop.public_name for hop in self._steps_before(view, through) & self._all_hops}
+
+    def _may_be_false(self, view: str) -> bool:
+        """Whether the view could show a false row if it and the views that it reads were partitioned.
+
+        It cannot if rows are only added. Nor can it if each record of a stream takes one way to one group,
+        because a repartition topic keeps the order of each writer.
+        """
+        if not self._results[view].emits_updates:
+            return False
+        steps = self._steps_before(view, through=self._hops.keys())
+        hops = steps & self._all_hops
+        if len(hops) > 1:
+            return True
+        [hop] = hops
+        if hop not in self._writers:
+            return False  # Each row follows its own row and the clock.
+        return hop.emits_changes or any(step.in_view and step.is_merge for step in steps)
+
+    def _own_obstacle(self, view: str) -> str:
+        result = self._results[view]
+        assert result.in_view is not None, view
+        if result.in_view.is_partitioned:
+            return _ASKED
+        if result.in_view.has_grace:
+            return "it goes by event time"
+        if any(map(is_guarded, self._hops[view])):
+            # All gathered views share one stream time, so other views' inputs would move that step's.
+            timed = (step for step in steps_from(*self._hops[view]) if step.time.refuses_ahead)
+            return f"its rows reach {min(step.public_name for step in timed)}, which goes by time"
+        for step in sorted(steps_from(*self._hops[view]), key=lambda step: step.name):
+            if step.needs_order and not follows_changes(step):
+                return f"its rows reach {step.public_name}, which needs them in the order of time"
+        return _STORED if self._stored.get(view) is False else ""
+
+    def _shared_obstacles(self, views: Collection[str]) -> Iterator[tuple[str, str]]:
+        """The views that keep the views' task from being a task of its own, with the reasons."""
+        gathered_hops = {hop for view in views for hop in self._hops[view]}
+        other_hops = set(self._writers) - gathered_hops
+        inside = self._steps_in_tasks(_readers(gathered_hops), other_hops)
+        behind = self._steps_in_tasks(_readers(other_hops), gathered_hops | other_hops)
+        outside = behind | self._steps_in_tasks(self._roots, gathered_hops | other_hops)
+        shared = [(step, step) for step in inside & outside if step.has_store]
+        shared += [
+            (table, step) for step in outside for table in step.tables_read if table in inside
+        ]
+        shared += [(step, step) for step in inside if not outside.isdisjoint(step.tables_read)]
+        for met, step in sorted(shared, key=lambda pair: pair[1].name):
+            nearest = reachable([met], lambda node: () if node in gathered_hops else node.parents)
+            for hop in nearest & gathered_hops:
+                yield hop.public_name, f"{step.public_name} combines it with partitioned input"
+        if not shared:
+            for hop in self._steps_after_task(inside, gathered_hops, other_hops) & gathered_hops:
+                yield hop.public_name, "its input comes from a task that reads a gathered view"
+
+    def _steps_after_task(
+        self, inside: set[Node], gathered_hops: set[Node], other_hops: set[Node]
+    ) -> set[Node]:
+        """The steps of all tasks that the views' task feeds. If one of those fed it too, they would be a loop."""
+        all_hops = gathered_hops | other_hops
+        starts = [*([root] for root in self._roots), *(_readers([hop]) for hop in other_hops)]
+        tasks = [self._steps_in_tasks(start, all_hops) for start in starts]
+        stores = [
+            {step for step in task if step.has_store}
+            | {table for step in task for table in step.tables_read}
+            for task in tasks
+        ]
+        fed, fed_stores = set[Node](), set[Node]()
+        left = set(range(len(tasks)))
+        while True:
+            readers = set(_readers((inside | fed) & other_hops))
+            reached = {
+                index
+                for index in left
+                if not (readers.isdisjoint(starts[index]) and fed_stores.isdisjoint(stores[index]))
+            }
+            if not reached:
+                return fed
+            left -= reached
+            fed.update(*(tasks[index] for index in reached))
+            fed_stores.update(*(stores[index] for index in reached))
+
+    @staticmethod
+    def _steps_in_tasks(starts: Iterable[Node], hops: Collection[Node]) -> set[Node]:
+        return set[Node]().union(*(steps_in_task(start, hops) for start in starts))
+
+    def _flaw(self, view: str, gathered: Collection[str]) -> str:
+        if not self._may_be_false(view):
+            return ""
+        if view not in gathered:
+            return self._obstacles[view]
+        others = self._views_read_by(view, through=gathered).difference(gathered)
+        return f"it reads {min(others)}, which is partitioned" if others else ""
+
+
+def _readers(hops: Iterable[Node]) -> list[Node]:
+    """The steps that get their records through these hops."""
+    return [child for hop in hops for child in hop.children if leads_to_state(child)]

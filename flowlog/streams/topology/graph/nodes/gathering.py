@@ -1,0 +1,54 @@
+"""The two kinds of store that the compiler adds to the views' task; see `passes/gathering.py`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from flowlog.streams.operators.gathering.held_rows import HELD_ROWS_LAYOUT, HeldRows
+from flowlog.streams.operators.gathering.inbox import INBOX_LAYOUT, Inbox
+from flowlog.streams.serdes.serde import BYTES, Serde
+from flowlog.streams.state.layout import StoreLayout
+from flowlog.streams.topology.graph.topics import Channel
+
+from .base import SideStoreNode, StoreNode
+from .step_context import StepContext
+
+
+@dataclass(eq=False, kw_only=True)
+class InboxNode(StoreNode):
+    """Unpacks the parcels of the gather topic. Its children are the steps that read the channels."""
+
+    channels: tuple[Channel, ...]
+    key_serde: Serde[Any] | None = BYTES
+    value_serde: Serde[Any] | None = BYTES
+    state_key_serde: Serde[Any] = BYTES
+    state_serde: Serde[Any] = BYTES
+
+    kind = "inbox"
+    is_table = emits_deletes = has_keys = False
+
+    def declare_rows(self) -> StoreLayout:
+        return INBOX_LAYOUT
+
+    def build(self, context: StepContext) -> Inbox:
+        ids = {
+            channel.name: context.topic_ids.get(channel.changelog, "") for channel in self.channels
+        }
+        return Inbox(context.stores[self.name], ids)
+
+
+@dataclass(eq=False, kw_only=True)
+class HeldRowsNode(SideStoreNode):
+    """An auxiliary store for the rows that a view's table has yet to publish."""
+
+    table: StoreNode
+
+    def declare_rows(self) -> StoreLayout:
+        return HELD_ROWS_LAYOUT
+
+    def build(self, context: StepContext) -> HeldRows:
+        table, stores = self.table, context.stores
+        return HeldRows(
+            stores[self.name], stores[table.name], table.stored_value, table.result_serde.decode
+        )

@@ -1,0 +1,86 @@
+"""The compiler pass that gathers SQL views in one task, so that they publish only true answers.
+
+The stages of a partitioned view talk through repartition topics, and each publishes whatever it has. So a
+transfer may be in the credits before it is in the debits. Gathered views have one topic instead:
+
+    the tasks of the inputs                                      the views' task
+
+    transfers-0  ─┬─ key by payee ─┐                             ┌─ credits ─┐
+                  └─ key by payer ─┤                             │           ├─ join ─ total ─ (held rows)
+    transfers-1  ─┬─ key by payee ─┼─ the gather topic ─ inbox ──┴─ debits ──┘
+                  └─ key by payer ─┘
+
+Each *hop* into the task writes a *channel* in place of its repartition topic. All that one commit writes to
+its channels travels as one *parcel*, and the inbox passes on only whole parcels. Hops within the task hand
+their rows on in memory. A view's table holds its rows back while a step before it has work left.
+
+The graph of steps is the same for both plans. Rationale: docs/decisions/0255-gathered-views.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from flowlog.streams.serdes.serde import BYTES
+from flowlog.streams.topology.analysis.view_plans import plan_views
+from flowlog.streams.topology.graph.names import HELD_SUFFIX, INBOX, changelog_topic, gather_topic
+from flowlog.streams.topology.graph.nodes import Node, SourceNode
+from flowlog.streams.topology.graph.nodes.gathering import HeldRowsNode, InboxNode
+from flowlog.streams.topology.graph.topics import Channel, Topic
+from flowlog.streams.topology.graph.walks import leads_to_state, reachable, steps_in_task
+
+from .compilation import Compilation, Root
+from .repartitions import repartition_of
+
+
+def gather_views(app: Compilation) -> None:
+    """Replace the repartition topics of the gathered views by channels, or by nothing."""
+    if app.needless_repartitions:
+        return  # A single run on one partition shows its results only at the end.
+    plans = plan_views(app.roots, app.steps, app.repartitions, app.topology.stored_views)
+    app.update(view_plans=plans)
+    gathered_hops = {hop for plan in plans.values() if plan.is_gathered for hop in plan.hops}
+    if not gathered_hops:
+        return
+    all_hops = gathered_hops.union(app.repartitions)
+    readers = [
+        child for hop in all_hops - gathered_hops for child in hop.children if leads_to_state(child)
+    ]
+    outside = {step for start in (*app.roots, *readers) for step in steps_in_task(start, all_hops)}
+    carrier = Topic[Any, Any](gather_topic(app.topology.app), key_serde=BYTES, value_serde=BYTES)
+    for hop in filter(gathered_hops.__contains__, app.steps):
+        app.repartitions.pop(hop, None)
+        if hop in outside:
+            app.repartitions[hop] = _channel(app.topology.app, hop, carrier)
+
+
+def _channel(app: str, hop: Node, carrier: Topic[Any, Any]) -> Channel:
+    readers = filter(leads_to_state, hop.children)
+    up_to_stores = reachable(readers, lambda step: () if step.has_store else step.children)
+    store = min(step.name for step in up_to_stores if step.has_store)
+    return Channel(repartition_of(app, hop), carrier, changelog_topic(app, store))
+
+
+def gather_source(readers: Sequence[Root]) -> tuple[SourceNode, InboxNode]:
+    """The step that reads the gather topic, and the inbox between it and these readers of channels."""
+    channels = tuple(reader.topic for reader in readers if isinstance(reader.topic, Channel))
+    source = SourceNode(name=INBOX, key_serde=BYTES, value_serde=BYTES, topic=channels[0].carrier)
+    inbox = InboxNode(name=INBOX, channels=channels)
+    source.add(inbox)
+    for reader in readers:
+        inbox.add(reader)
+    return source, inbox
+
+
+def with_held_rows(steps: Iterable[Node]) -> Iterator[Node]:
+    """The steps of the views' task, with a store for held rows right after each view's table."""
+    for step in steps:
+        yield step
+        if (
+            (table := step.store)
+            and table.is_table
+            and table.in_view
+            and table.name == table.public_name
+        ):
+            yield HeldRowsNode(name=table.name + HELD_SUFFIX, table=table, step=table)
