@@ -168,7 +168,14 @@ class BusyRun(against_duckdb.Run):
                 time_ms = simulation.cluster.clock.now_ms() - random.choice((0, 0, 5, 90_000))
                 record = key.encode(), row and encode(row), time_ms, None, None
                 simulation.plan(delay_s, lambda x=name, y=record: simulation.write(x, y))
-            simulation.fail_next_commit() if random.random() < 0.3 else None
+            if (
+                number == 0
+            ):  # The checks of a start take an app without commits for one that lost them.
+                simulation.run_for(duration_s)
+                simulation.settle(0.25)
+                continue
+            if random.random() < 0.3:
+                simulation.fail_next_commit()
             simulation.disturb(duration_s + 0.2, random.choice((0.1, 1, 2)))
             simulation.cluster.clock._wall_offset_ms += (next_round.now - now) // timedelta(
                 milliseconds=1

@@ -53,7 +53,7 @@ class Hold(IntEnum):
 class HeldRows(Operator):
     """The rows that one view's table has yet to publish.
 
-    It is `due` until the next commit can publish them, so its task takes no further input.
+    While it has any, it or an earlier step is `due` after each commit, so the task goes on with them.
     """
 
     def __init__(
@@ -71,8 +71,11 @@ class HeldRows(Operator):
         self.hold = Hold.NONE if stored is None else Hold(unpack_value(stored)[1][0])
         """As of the last flush."""
         self.stored_hold = self.hold
+        self.due = iter(()) if self.hold else None
         self.is_filling: Callable[[], bool] = lambda: False
         """Whether a backfill has yet to bring rows to the view. The task sets it."""
+        self.follows_due_step: Callable[[], bool] = lambda: False
+        """Whether an earlier step is `due`. That one must get the turns then. The task sets it."""
         self.settle: Callable[[], bool] = lambda: True
         """Takes a step of work that no other job would do, and returns whether none is left."""
         self._flushed = Flushed()
@@ -101,7 +104,7 @@ class HeldRows(Operator):
     def flush(self) -> Flushed:
         if self.hold != self.stored_hold:
             self._write(_HOLD, bytes([self.hold]) if self.hold else None, 0)
-        self.due = iter(()) if self.awaits_commit else None
+        self.due = iter(()) if self.awaits_commit and not self.follows_due_step() else None
         flushed, self._flushed = self._flushed, Flushed()
         return flushed
 

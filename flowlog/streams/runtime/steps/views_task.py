@@ -40,6 +40,9 @@ class _View:
     earlier: Sequence[HeldRows]
     mixed_count: int = 0
 
+    def has_due_step(self) -> bool:
+        return any(stage.operator.due is not None for stage in self.stages)
+
 
 class ViewsTask:
     """The part of a `Pipeline` that only the views' task has."""
@@ -82,6 +85,7 @@ class ViewsTask:
             view = _View(held, [inbox, *(stages[step] for step in before & stages.keys())], earlier)
             self._views[table.name] = view
             held.is_filling = partial(self._is_filling, view)
+            held.follows_due_step = view.has_due_step
             held.settle = self._tick
             stages[table].before_publishing = partial(self._exchange, view)
 
@@ -132,9 +136,7 @@ class ViewsTask:
             or self.owes_first_rows()
         ):
             return False
-        return not any(
-            stage.operator.due is not None or _has_due_rows(stage) for stage in view.stages
-        )
+        return not (view.has_due_step() or any(map(_has_due_rows, view.stages)))
 
     # The clock
 

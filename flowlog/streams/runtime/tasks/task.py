@@ -259,8 +259,7 @@ class Task:
     @property
     def is_dirty(self) -> bool:
         """Whether there is anything to commit."""
-        has_changed = self._is_dirty or self.progress.needs_commit
-        return has_changed or self._owes_first_rows or self.has_rows_to_publish
+        return self._is_dirty or self.progress.needs_commit or self._owes_first_rows
 
     @property
     def has_rows_to_publish(self) -> bool:
