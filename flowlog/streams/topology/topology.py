@@ -17,7 +17,6 @@ from flowlog.streams.operators.event_sourcing.command_records import AggregateTo
 from flowlog.streams.partitioner import KeyPartitioner, partition_by_crc32, partition_of
 from flowlog.streams.progress.horizon import TimeRules
 
-from .analysis.view_plans import ViewPlan
 from .describe import describe
 from .graph.connectors import DeclaredConnector
 from .graph.names import changelog_topic, cron_topic
@@ -253,6 +252,21 @@ class InternalTopic:
     config: Mapping[str, str]
     like: tuple[str, ...]
     partitions: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ViewPlan:
+    """How an SQL view with hops runs; see `analysis/view_plans.py`.
+
+    flaw: why it may show rows that were never true; "" if it cannot.
+    hops: those of its steps.
+    stores: the names of those of its steps that have a store.
+    """
+
+    is_gathered: bool
+    flaw: str
+    hops: tuple[Node, ...]
+    stores: tuple[str, ...]
 
 
 class _Index:

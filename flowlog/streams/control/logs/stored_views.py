@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.analysis.view_plans import ViewPlan
 from flowlog.streams.topology.compile import with_stored_views
 from flowlog.streams.topology.graph.names import (
     HELD_SUFFIX,
@@ -20,7 +19,7 @@ from flowlog.streams.topology.graph.names import (
     name_and_version,
     repartition_topic,
 )
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import Topology, ViewPlan
 
 from .app_logs import VersionLog
 

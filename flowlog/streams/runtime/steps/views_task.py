@@ -57,8 +57,6 @@ class ViewsTask:
         self._clocks: list[OperatorStage] = []
         self.filling: Callable[[], Collection[str]] = lambda: ()
         """The stores that a backfill has yet to bring rows to. The task sets it."""
-        self.owes_first_rows: Callable[[], bool] = lambda: False
-        """Whether a total lacks the row that it has before any input. The task sets it."""
 
     def stores_for(self, node: Node, stores: Mapping[str, Store]) -> Mapping[str, Store]:
         """The task's stores as a step's operator sees them."""
@@ -130,11 +128,7 @@ class ViewsTask:
             view.mixed_count += held.hold >= Hold.MIXED_ANSWERS and not was_mixed
 
     def _is_settled(self, view: _View) -> bool:
-        if (
-            any(held.hold for held in view.earlier)
-            or self._is_filling(view)
-            or self.owes_first_rows()
-        ):
+        if any(held.hold for held in view.earlier) or self._is_filling(view):
             return False
         return not (view.has_due_step() or any(map(_has_due_rows, view.stages)))
 

@@ -140,7 +140,6 @@ class Task:
         self._first_rows = FirstRows(self.pipeline)
         if (views := self.pipeline.views) is not None:
             views.filling = lambda: self.shares.incomplete if self.shares.is_filling else ()
-            views.owes_first_rows = lambda: bool(self._first_rows)
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.hindrances.waits_for, wall_clock
         )
@@ -268,7 +267,10 @@ class Task:
 
     @property
     def _owes_first_rows(self) -> bool:
-        return bool(self._first_rows) and not self.shares.holds_input
+        if not self._first_rows:
+            return False
+        # No answer of a gathered view may lack them. Its first commit comes before any job's step.
+        return self.pipeline.may_run if self.pipeline.views else not self.shares.holds_input
 
     @property
     def is_between_batches(self) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from flowlog.streams.topology.graph.nodes import Node
@@ -19,26 +18,12 @@ from flowlog.streams.topology.graph.walks import (
     steps_from,
     steps_in_task,
 )
+from flowlog.streams.topology.topology import ViewPlan
 
 from .delays import is_guarded
 
 _ASKED: Final = "it has partitioned=True"
 _STORED: Final = "its state is partitioned, until it is rebuilt"
-
-
-@dataclass(frozen=True, slots=True)
-class ViewPlan:
-    """How a view with hops runs.
-
-    flaw: why it may show rows that were never true; "" if it cannot.
-    hops: those of its steps.
-    stores: the names of those of its steps that have a store.
-    """
-
-    is_gathered: bool
-    flaw: str
-    hops: tuple[Node, ...]
-    stores: tuple[str, ...]
 
 
 def plan_views(
