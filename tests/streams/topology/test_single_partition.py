@@ -96,7 +96,7 @@ def test_a_window_does_not_share_its_task_with_a_join(sales_file):
     app.source("others", fl.io.files(sales_file, value=Sale))
     query = "select shop, count(*) as pairs from sales join others using (shop) group by shop"
     app.view("pairs", query, keep_streams=True)
-    assert len(topics_of_run(app)) == 4
+    assert topics_of_run(app) == ["shops-totals-repartition", "shops-flowlog-views-repartition"]
 
 
 class GroupingApp(ChangingRowsApp):
@@ -179,8 +179,8 @@ def test_both_plans_of_a_run_agree_on_records_out_of_order(sales_file, monkeypat
         rows = {name: sorted(map(repr, table.rows())) for name, table in run.tables.items()}
         return rows, run.read, run.written, run.late, run.failed, run.dropped
 
-    topic_count = len(topics_of_run(app))
+    fewer_topics = topics_of_run(app)
     with_fewer_topics = results()
     monkeypatch.setattr(whole_input, "needless_repartitions", lambda *_: frozenset())
-    assert len(topics_of_run(app)) > topic_count
+    assert set(topics_of_run(app)) - set(fewer_topics)
     assert results() == with_fewer_topics

@@ -10,6 +10,7 @@ STORED = {
     w.Input("repartitioned"): "repartitioned input",
     w.OnSide("direct input", "left"): "direct input on the left",
     w.ExactRounding(): "the exact rounding of floats",
+    w.Gathered(): "a place in the task of the gathered views",
     w.ViewSql("v", "0a1b"): "the SQL of view v with the plan 0a1b",
     w.EmitsEvery(): "emit=fl.every()",
     w.ClosesAfter("tumbling(1m)", "5s"): 'emit="close" and tumbling(1m) with a total grace of 5s',

@@ -110,8 +110,6 @@ class _Planner:
         if len(hops) > 1:
             return True
         [hop] = hops
-        if hop not in self._writers:
-            return False  # Each row follows its own row and the clock.
         return hop.emits_changes or any(step.in_view and step.is_merge for step in steps)
 
     def _own_obstacle(self, view: str) -> str:

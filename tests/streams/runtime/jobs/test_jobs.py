@@ -247,8 +247,8 @@ def tell(jobs, monkeypatch, *, kills, seed=0):
 def test_each_job_has_a_story():
     in_the_contract = "the end of the input"  # It waits for all others, and nothing follows it.
     in_the_file_story = "the backlog of files"  # Only `flowlog dev` and `flowlog run` start it.
-    # See test_clock.py and test_passing_failures.py in tests/views.
-    of_views = "rows that go by the clock", "the report of failed rows"
+    # See test_clock.py, test_passing_failures.py and test_gathered_views.py in tests/views.
+    of_views = "rows that go by the clock", "the report of failed rows", "the rows of removed views"
     of_calls = "the records that wait for calls"  # See simulation/test_calls.py.
     elsewhere = of_calls, in_the_contract, in_the_file_story, *of_views
     assert {job.name for job in JOBS} == {*KINDS.values(), *elsewhere}
