@@ -6,7 +6,6 @@ A sub-topology is a connected part of the app's graph without a repartition topi
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -73,7 +72,10 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
     # Steps fail while they are flushed, so the stores of their failures come last.
     steps += list(unreported_stores(steps))
     looked_up = tables_looked_up(steps)
-    moves_time = {root: _moves_time(readers.get(root, root), steps) for root in roots}
+    has_streams = any(map(_has_stream, steps))
+    moves_time = {
+        root: _moves_time(readers.get(root, root), has_streams=has_streams) for root in roots
+    }
     has_marks = any(root in readers for root in roots)
     is_shared = shares_time([(root in readers, moves_time[root]) for root in roots])
 
@@ -115,14 +117,14 @@ def _behind_inbox(part: SubTopology) -> SubTopology:
     )
 
 
-def _moves_time(origin: Node, nodes: Sequence[Node]) -> bool:
+def _moves_time(origin: Node, *, has_streams: bool) -> bool:
     """Whether a topic's timestamps move stream time: not those of a table beside a stream.
 
     A table is loaded first. Customers that were written today would make all older orders late.
     """
     if origin.owner is not None:
         return False
-    return _has_stream(origin) or not any(map(_has_stream, nodes))
+    return _has_stream(origin) or not has_streams
 
 
 def _has_stream(node: Node) -> bool:
