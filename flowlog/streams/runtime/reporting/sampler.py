@@ -41,8 +41,9 @@ def _methods(*classes: type) -> frozenset[CodeType]:
 
 _STAGES: Final = _methods(OperatorStage, AsyncStage)
 _LOOK_AHEAD: Final = _methods(LookAhead)
+_POLLS: Final = GroupReader.poll, GroupReader.gather, DirectInput.poll, DirectInput.gather
 _OUTSIDE_STEPS: Final = {
-    **dict.fromkeys((GroupReader.poll.__code__, DirectInput.poll.__code__), "polling"),
+    **dict.fromkeys((poll.__code__ for poll in _POLLS), "polling"),
     **dict.fromkeys(_methods(Committer), "committing"),
 }
 

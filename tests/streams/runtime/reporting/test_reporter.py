@@ -3,6 +3,7 @@
 import sys
 from collections import Counter
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -15,6 +16,8 @@ from flowlog.streams.runtime.reporting.metrics import worker_registry
 from flowlog.streams.runtime.reporting.reporter import Reporter
 from flowlog.streams.runtime.reporting.sampler import place_of
 from flowlog.streams.runtime.results.counters import ERRORS_KEPT
+from flowlog.streams.transports.direct.group_input import DirectInput
+from flowlog.streams.transports.kafka.group_reader import GroupReader
 from tests.streams.runtime.test_counters import FIRST, shop, write
 
 
@@ -230,3 +233,13 @@ def test_a_table_with_by_is_one_step_behind_its_repartition_topic(start):
     assert "total" not in {step.name for step in report.steps if step.outcomes["processed"]}, (
         "its records count when they reach the table, whose task does not run here"
     )
+
+
+@pytest.mark.parametrize("kind", [DirectInput, GroupReader])
+def test_a_worker_that_lets_a_trickle_arrive_is_not_busy(kind):
+    class Stop:
+        def wait(self, wait_s):
+            raise InterruptedError(place_of(sys._getframe())[0])
+
+    with pytest.raises(InterruptedError, match="polling"):
+        kind.gather(SimpleNamespace(_stop=Stop()), 0.1, limit=1)
