@@ -29,7 +29,12 @@ BLOCK_FORMAT: Final = 6
 """Of commits, once repartition topics may have blocks, sorters may store packs, and long commits may be compressed."""
 CALLS_FORMAT: Final = 7
 """Of commits, once they may pass records whose calls are open: an earlier release would never make those."""
-NEWEST_FORMAT: Final = CALLS_FORMAT
+VIEWS_FORMAT: Final = 8
+"""Of the commits of an app with gathered views, whose long commits abbreviate their names.
+
+Such a view does not wait for this format. Until it begins, the facts in the app's definition keep an
+earlier release from the view's state."""
+NEWEST_FORMAT: Final = VIEWS_FORMAT
 """The highest that this release reads in a commit."""
 UNNUMBERED: Final = 2
 """The format of data that has no number."""

@@ -3,7 +3,8 @@
 It holds stream time, the task's tables, the id of the app's definition, and the committing worker. The
 worker's identity is used to route queries, place standbys, and end its open transaction if it dies. The
 format is JSON, because tools display it. From `BLOCK_FORMAT` on, JSON that is too long for Kafka's default
-limit is compressed, as `{"flowlog":6,"zip":"..."}`.
+limit is compressed, as `{"flowlog":6,"zip":"..."}`. From `VIEWS_FORMAT` on, the names of its stores and
+channels are abbreviated first, because one task has the stores of all gathered views.
 
 A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table. A *routed topic*
 carries an input's records to the tasks that have their keys after `flowlog app repartition`, and the
@@ -16,8 +17,10 @@ from __future__ import annotations
 import logging
 import zlib
 from base64 import b85decode, b85encode
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from enum import IntEnum
+from itertools import pairwise
+from os.path import commonprefix
 from typing import Final
 
 import msgspec
@@ -31,6 +34,7 @@ from flowlog.streams.formats import (
     FORMAT,
     LAYOUT_FORMAT,
     UNNUMBERED,
+    VIEWS_FORMAT,
     check_format,
 )
 from flowlog.streams.topology.identity.definition import Definition, StoreDefinition
@@ -386,8 +390,34 @@ def encode_position(position: TaskPosition) -> str:
         return plain
     # In sorted order, the topics of one view follow each other, and share most of their names.
     in_order = structs.replace(position, sent=dict(sorted(position.sent.items())))
+    if number >= VIEWS_FORMAT:
+        in_order = _with_names(in_order, _abbreviated)
     packed = zlib.compress(msgspec.json.encode(in_order))
     return msgspec.json.encode(_Compressed(number, b85encode(packed).decode())).decode()
+
+
+def _with_names(
+    position: TaskPosition, convert: Callable[[Iterable[str]], Iterable[str]]
+) -> TaskPosition:
+    stores, channels = tuple(convert(position.stores)), tuple(convert(position.channels))
+    return structs.replace(position, stores=stores, channels=channels)
+
+
+def _abbreviated(names: Iterable[str]) -> Iterator[str]:
+    """The sorted names, each as the number of characters to cut off the previous one, and what to append.
+
+    "a-join-1", "a-join-2" become "0 a-join-1", "1 2". So the parts of all views look alike, and compress well.
+    """
+    for previous, name in pairwise(["", *sorted(names)]):
+        shared = len(commonprefix([previous, name]))  # noqa: RUF071 - these are no paths
+        yield f"{len(previous) - shared} {name[shared:]}"
+
+
+def _spelled_out(abbreviations: Iterable[str]) -> Iterator[str]:
+    name = ""
+    for abbreviation in abbreviations:
+        cut, _, appended = abbreviation.partition(" ")
+        yield (name := name[: len(name) - int(cut)] + appended)
 
 
 def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosition | None:
@@ -402,14 +432,13 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
         stores = tuple(first.changelog_ends)
         return TaskPosition(first.stream_time_ms, stores=stores, owner=first.owner, format=1)
     try:
-        check_format(
-            msgspec.json.decode(metadata, type=_Numbered).format,
-            "the app's last commit",
-            formats.NEWEST_FORMAT,
-        )
+        number = msgspec.json.decode(metadata, type=_Numbered).format
+        check_format(number, "the app's last commit", formats.NEWEST_FORMAT)
         if packed := msgspec.json.decode(metadata, type=_Compressed).zip:
             metadata = zlib.decompress(b85decode(packed)).decode()
         position = msgspec.json.decode(metadata, type=TaskPosition)
+        if packed and number >= VIEWS_FORMAT:
+            position = _with_names(position, _spelled_out)
         if not position.definition:
             inline = msgspec.json.decode(metadata, type=_InlineDefinition)
             if inline.forms or inline.fingerprints:

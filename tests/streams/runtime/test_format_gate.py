@@ -67,6 +67,22 @@ def test_a_new_app_does_not_wait_even_if_it_gets_a_use_for_the_format_later(site
     assert site.click() == {5}
 
 
+def test_a_gathered_view_runs_at_once_and_its_format_begins_after_the_wait(site):
+    def made(*, has_view):
+        app = visits(has_sessions=False)
+        app.table("sizes", value=int)
+        if has_view:
+            app.view("most", "select max(value) as most from sizes", backfill=True)
+        return app
+
+    site.restart(is_old=True, app=made(has_view=False))
+    site.restart(app=made(has_view=True))
+    assert max(site.click()) < formats.BLOCK_FORMAT
+    assert ("app-flowlog-views-repartition", 0) in site.admin.positions("app")
+    site.run_for(WAIT_S + 6)
+    assert site.click() == {formats.VIEWS_FORMAT}
+
+
 def test_a_sorter_stores_packs_only_after_the_wait(site):
     def rows_after_a_burst():
         for _ in range(100):

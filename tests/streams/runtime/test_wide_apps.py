@@ -4,11 +4,16 @@ import random
 from dataclasses import dataclass
 
 import pytest
+from msgspec.json import encode
 from msgspec.structs import replace
 
 import flowlog as fl
-from flowlog.streams.formats import BLOCK_FORMAT, LAYOUT_FORMAT
+from flowlog.client.cluster import Cluster
+from flowlog.client.committed import committed_entries
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.formats import BLOCK_FORMAT, LAYOUT_FORMAT, VIEWS_FORMAT
 from flowlog.streams.stored.positions import TaskPosition, decode_position, encode_position
+from tests.e2e.running_worker import RunningWorker, producing
 
 KAFKA_LIMIT = 4_096
 WORDS = [
@@ -70,6 +75,18 @@ def test_the_commits_of_200_views_fit_once_they_may_be_compressed():
     assert "orders" in encode_position(replace(position, sent={})), "a short commit stays readable"
 
 
+def test_the_commit_of_400_gathered_views_fits_once_its_names_are_abbreviated():
+    [part] = (part for part in wide_app(1)[0].topology().sub_topologies if part.channels)
+    suffixes = [node.name.removeprefix(view_names(1)[0]) for node in part.stores[1:]]
+    stores = tuple(sorted(view + suffix for view in view_names(400) for suffix in suffixes))
+    position = TaskPosition(stores=stores, channels=("a b", "a b 1", "é"), format=VIEWS_FORMAT)
+    assert len(metadata := encode_position(position)) < KAFKA_LIMIT - 500
+    assert decode_position(metadata) == position
+    earlier = replace(position, format=BLOCK_FORMAT)
+    assert len(encode_position(earlier)) > KAFKA_LIMIT
+    assert decode_position(encode_position(earlier)) == earlier
+
+
 def test_a_commit_of_just_the_limit_leaves_room_for_a_clients_last_byte():
     position = TaskPosition(stores=("",), format=BLOCK_FORMAT)
     name = "t" * (KAFKA_LIMIT - len(encode_position(position)))
@@ -88,3 +105,19 @@ def test_a_wide_app_goes_on_from_its_compressed_commits():
         t.restart(wipe_state=True)
         t.send("orders", Order("a", 100), key="2")
         assert [t.table(one)["eu"]["total"] for one in views] == [120] * 20 + [100] * 60
+
+
+@pytest.mark.kafka
+@pytest.mark.slow
+def test_200_gathered_views_run_on_kafkas_default_settings(kafka, tmp_path):
+    (app, _), first, *_, last = wide_app(200), *view_names(200)
+    for total in 20, 1_000:
+        with RunningWorker(app, kafka.bootstrap, tmp_path / str(total)) as worker:
+            with producing(kafka.bootstrap) as producer:
+                producer.produce("customers", encode(Customer("a", "eu")), "a")
+                producer.produce("orders", encode(Order("a", total)), str(total))
+            wanted = {"eu": {"region": "eu", "total": total + 20 * (total > 20)}}
+            worker.wait_until(lambda wanted=wanted: worker.table(first) == wanted, "computed")
+            assert len(worker.table(last)) == (total > 200)
+    commits = committed_entries(Cluster(ClientSettings(kafka.bootstrap)), "analytics")
+    assert max(len(commit.metadata) for commit in commits) < KAFKA_LIMIT - 1_000

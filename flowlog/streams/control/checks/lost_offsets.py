@@ -29,6 +29,7 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import move_command
 from flowlog.streams.stored.changelog import INPUTS_KEY, Inputs, decode_inputs
 from flowlog.streams.stored.positions import PLAIN_BYTES_MAX, TaskPosition, encode_position
+from flowlog.streams.topology.graph.names import INBOX
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.row_paths import has_walks
@@ -114,7 +115,9 @@ def _encoded(position: TaskPosition) -> str:
     position = replace(position, reads=formats.NEWEST_FORMAT)
     if len(plain := encode_position(position)) < PLAIN_BYTES_MAX:
         return plain
-    return encode_position(replace(position, format=max(position.format, formats.BLOCK_FORMAT)))
+    has_views = INBOX in position.stores
+    number = formats.VIEWS_FORMAT if has_views else formats.BLOCK_FORMAT
+    return encode_position(replace(position, format=max(position.format, number)))
 
 
 def may_resume(sub_topology: SubTopology) -> bool:

@@ -2,6 +2,7 @@
 
 These are the rows of `LAYOUT_FORMAT` and `BLOCK_FORMAT`, and the `FormatGate` says when they are
 allowed. Among them are *panes*: slices of time whose partial aggregates overlapping windows share.
+The job also asks for `VIEWS_FORMAT`, if the app has gathered views.
 
 The earlier rows need no conversion: the steps read both layouts.
 With `OLD_LAYOUTS` set, joins and sessions convert the new rows back, some at each commit.
@@ -17,7 +18,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from flowlog.streams.formats import BLOCK_FORMAT, LAYOUT_FORMAT
+from flowlog.streams.formats import BLOCK_FORMAT, LAYOUT_FORMAT, VIEWS_FORMAT
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
@@ -114,7 +115,7 @@ class LayoutShare(Share):
 def _has_use_for_blocks(topology: Topology, sub_topology: SubTopology) -> bool:
     """Whether a store or a repartition topic can use blocks, or names fill much of each commit."""
     names = [node.name for node in sub_topology.stores] + [
-        written.topic.name for written in sub_topology.writes
+        written.destination.name for written in sub_topology.writes
     ]
     is_wide = sum(len(name) + _ENTRY_BYTES for name in names) > PLAIN_BYTES_MAX // 2
     if is_wide or any(node.uses_blocks for node in sub_topology.stores):
@@ -138,6 +139,12 @@ class LayoutJob(Job[LayoutShare]):
         )
         if self._wants_blocks:  # An app without commits begins at once.
             tools.links.formats.allows(BLOCK_FORMAT)
+        self._awaits_views_format = any(part.channels for part in topology.sub_topologies)
+        self._ask_for_views_format()
+
+    def _ask_for_views_format(self) -> None:
+        if self._awaits_views_format:
+            self._awaits_views_format = not self._links.formats.allows(VIEWS_FORMAT)
 
     def join(self, task: Task, last: TaskPosition) -> LayoutShare:
         self._is_allowed |= self._is_wanted and last.layouts is LayoutUse.STORED
@@ -146,6 +153,8 @@ class LayoutJob(Job[LayoutShare]):
         )
 
     def poll(self, shares: Sequence[LayoutShare]) -> Sequence[LayoutShare]:
+        if shares:
+            self._ask_for_views_format()
         if self._is_wanted and shares:
             self._is_allowed |= self._links.formats.allows(LAYOUT_FORMAT)
         if self._is_allowed:
