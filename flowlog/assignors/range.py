@@ -9,19 +9,22 @@ Source: `RangeAssignor` in apache/kafka, group-coordinator, for what it promises
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from .spec import Assignment, GroupSpec, subscribers
 
 
-def assign(group: GroupSpec) -> Assignment:
+def assign(group: GroupSpec, from_the_end: Collection[str] = ()) -> Assignment:
+    """`from_the_end`: topics whose ranges begin with the last member, which has the fewest partitions."""
     assignment: Assignment = {member_id: set() for member_id in group.members}
     for topic_id, members in subscribers(group).items():
         if not members:
             continue
         share, extras = divmod(group.topics[topic_id].partition_count, len(members))
         next_partition = 0
-        for index, member_id in enumerate(
-            sorted(members, key=lambda member: _place(group, member))
-        ):
+        is_reversed = group.topics[topic_id].name in from_the_end
+        members.sort(key=lambda member: _place(group, member), reverse=is_reversed)
+        for index, member_id in enumerate(members):
             end = next_partition + share + (index < extras)
             assignment[member_id].update(
                 (topic_id, partition) for partition in range(next_partition, end)

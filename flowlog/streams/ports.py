@@ -71,6 +71,8 @@ class GroupTerms:
     from_start: topics for which `auto.offset.reset` does not count.
     connector_id: the client id, if it is a connector's member. Such a group has the classic protocol
         and the assignor `roundrobin`, as in earlier releases.
+    from_the_end: the topic of the views' task, if there is one. The assignor `range` would give it to
+        the first member, which has the most other tasks.
     """
 
     group: str
@@ -79,12 +81,15 @@ class GroupTerms:
     tables: Collection[str] = ()
     from_start: Collection[str] = ()
     connector_id: str = ""
+    from_the_end: Collection[str] = ()
 
     @classmethod
     def of(cls, topology: Topology) -> GroupTerms:
         tables, topics = topology.table_topics(), topology.source_topics()
         from_start = {*tables, *topology.matched_counts()}
-        return cls(topology.app, topics, topology.topic_sets(), tables, from_start)
+        of_views = [part.topics[0] for part in topology.sub_topologies if part.channels]
+        together = topology.topic_sets()
+        return cls(topology.app, topics, together, tables, from_start, from_the_end=of_views)
 
     def usable(self, entry: Committed) -> Committed:
         if entry.topic in self.tables and decode_position(entry.metadata, entry.offset) is None:
@@ -163,6 +168,8 @@ class GroupInput(Protocol):
     is_incremental: bool
     """Whether a rebalance moves only some partitions instead of revoking all of them."""
     assignor: str
+    from_the_end: Collection[str] = ()
+    """Those of its `GroupTerms`, if it assigns them in that way. librdkafka does not."""
     next_member_id: str = ""
     """The id that it will join with, if that is known and only some partitions will move."""
     may_revoke: Callable[[Collection[TopicPart]], bool] | None = None

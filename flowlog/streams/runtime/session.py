@@ -300,7 +300,7 @@ class Session:
 
     def _start_standbys(self, stack: ExitStack, transport: Transport, inherits: bool) -> Standbys:
         links = self.links
-        self._next_tasks = NextTasks(self.topology, links.topics.counts, links.input.assignor)
+        self._next_tasks = NextTasks(self.topology, links.topics.counts, links.input)
         standbys = Standbys(
             transport,
             self.links.admin,

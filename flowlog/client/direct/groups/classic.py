@@ -4,7 +4,7 @@ revokes everything.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 from uuid import UUID
 
@@ -30,9 +30,16 @@ class ClassicMember(Member):
     """
 
     def __init__(
-        self, *arguments: Any, session_timeout_s: float, heartbeat_s: float, **options: Any
+        self,
+        *arguments: Any,
+        session_timeout_s: float,
+        heartbeat_s: float,
+        from_the_end: Collection[str] = (),
+        **options: Any,
     ) -> None:
+        """`from_the_end`: for the assignor, whenever this member is the leader."""
         super().__init__(*arguments, **options)
+        self._from_the_end = from_the_end
         self._session_timeout_s, self._heartbeat_s = session_timeout_s, heartbeat_s
         self._wants_new_id = False
         self._start_over()
@@ -136,7 +143,8 @@ class ClassicMember(Member):
         instances = {member.member_id: member.group_instance_id for member in members}
         api = messages.consumer_protocol_assignment
         assignments = []
-        for member_id, parts in assign_ranges(wanted, instances, self._counts).items():
+        ranges = assign_ranges(wanted, instances, self._counts, self._from_the_end)
+        for member_id, parts in ranges.items():
             rows = [
                 api.TopicPartition(topic=t, partitions=n) for t, n in grouped(sorted(parts)).items()
             ]
@@ -158,6 +166,7 @@ def assign_ranges(
     topics: Mapping[str, Sequence[str]],
     instance_ids: Mapping[str, str | None],
     counts: Mapping[str, int],
+    from_the_end: Collection[str],
 ) -> dict[str, list[TopicPart]]:
     """The partitions of each member, from its topics. Old brokers have no ids, so these are made up."""
     ids = {name: UUID(int=number) for number, name in enumerate(counts)}
@@ -172,7 +181,7 @@ def assign_ranges(
     )
     return {
         member_id: [(group.topics[topic_id].name, number) for topic_id, number in parts]
-        for member_id, parts in by_range.assign(group).items()
+        for member_id, parts in by_range.assign(group, from_the_end).items()
     }
 
 

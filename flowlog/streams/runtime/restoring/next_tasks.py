@@ -6,21 +6,25 @@ The group's assignor depends only on the members and what they own.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from functools import partial
 from uuid import UUID
 
+from flowlog.assignors import range as by_range
 from flowlog.assignors.registry import ASSIGNORS
 from flowlog.assignors.spec import GroupSpec, MemberSpec, Partition, TopicSpec
 from flowlog.assignors.standby_assignment import inheritance
 from flowlog.client.groups import GroupMember
-from flowlog.streams.ports import TopicPart
+from flowlog.streams.ports import GroupInput, TopicPart
 from flowlog.streams.topology.topology import TaskId, Topology
 
 
 class NextTasks:
     """Runs the group's assignor ahead of time. It assumes that all members read the app's topics."""
 
-    def __init__(self, topology: Topology, counts: Mapping[str, int], assignor: str) -> None:
-        self._topology, self._counts, self._assign = topology, counts, ASSIGNORS[assignor]
+    def __init__(self, topology: Topology, counts: Mapping[str, int], member: GroupInput) -> None:
+        self._topology, self._counts, self._assign = topology, counts, ASSIGNORS[member.assignor]
+        if member.from_the_end:
+            self._assign = partial(by_range.assign, from_the_end=member.from_the_end)
         self._ids = {name: UUID(int=number) for number, name in enumerate(topology.source_topics())}
 
     def after_a_loss(self, owners: Mapping[TopicPart, str], me: str) -> set[TaskId]:

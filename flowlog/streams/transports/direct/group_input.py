@@ -226,10 +226,12 @@ class DirectInput(ClusterInput):
 
         make_member: Callable[..., Member] = partial(ConsumerMember, assignor=self.assignor)
         if not self.is_incremental:
+            self.from_the_end = self._terms.from_the_end
             make_member = partial(
                 _ConnectorMember if self._terms.connector_id else ClassicMember,
                 session_timeout_s=seconds("session.timeout.ms"),
                 heartbeat_s=seconds("heartbeat.interval.ms"),
+                from_the_end=self.from_the_end,
             )
         return make_member(
             cluster.settings,

@@ -101,6 +101,7 @@ class MemoryInput:
         self.group_id = terms.group
         self.group = cluster.group(terms.group)
         self.is_incremental, self.assignor = self.group.is_incremental, self.group.assignor
+        self.from_the_end: Collection[str] = ()
         self.is_assigned = not terms.topics
         self.may_revoke: Callable[[Collection[TopicPart]], bool] | None = None
         self._revoking: list[TopicPart] | None = None
