@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
 
 import click
@@ -16,6 +18,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.control.logs.matches import with_current_matches
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_survey import survey_change
+from flowlog.streams.control.planning.flawed_views import NewCode
 from flowlog.streams.transports.direct.transport import admin_of
 
 PART_COLUMNS = (Column("name"), Column("kind"), Column("action"), Column("reason"))
@@ -29,6 +32,8 @@ def plan_command(app: str, strict: bool) -> ExitCode:
 
     APP is the new code (module:attr or file.py[:attr]). Nothing is changed. Exits with 0 if workers
     can start with this code, and with 6 if something else has to be done first.
+
+    Notes name the views that may show rows which were never true. They do not change the exit code.
     """
     if not is_code(app):
         raise ConfigError(
@@ -36,8 +41,10 @@ def plan_command(app: str, strict: bool) -> ExitCode:
         )
     chosen = options.current()
     admin = admin_of(chosen.cluster())
-    topology = with_current_matches(admin, as_placed(admin, load_app(app).topology()))
-    plan = survey_change(admin, topology)
+    loaded = load_app(app)
+    code = NewCode(loaded.topology(), is_exactly_once=loaded.processing != "at_least_once")
+    topology = with_current_matches(admin, as_placed(admin, code.topology))
+    plan = survey_change(admin, topology, code)
 
     def completed(command: str) -> str:
         return chosen.completed(with_app_argument(command))
@@ -54,6 +61,15 @@ def plan_command(app: str, strict: bool) -> ExitCode:
                 "try": completed(finding.command),
             }
             for finding in plan.findings
+        ],
+        "flawed_views": [
+            {
+                "name": view.name,
+                "reason": view.reason,
+                "hint": with_app_argument(view.hint),
+                "try": completed(view.command),
+            }
+            for view in plan.flawed_views
         ],
         "reads": plan.reads,
         "costs": plan.costs,
@@ -74,6 +90,12 @@ def plan_command(app: str, strict: bool) -> ExitCode:
 def _advice(document: dict[str, Any]) -> list[tuple[str, str]]:
     """The lines below the table. The next step comes last, and only once."""
     lines = []
+    for (hint, command), views in groupby(document["flawed_views"], itemgetter("hint", "try")):
+        lines += [
+            ("note", f"view {view['name']} may show rows that were never true: {view['reason']}")
+            for view in views
+        ]
+        lines += [("  hint", hint), ("  try", command)]
     for finding in document["findings"]:
         lines.append(
             (f"error[{finding['code']}]" if finding["code"] else "warning", finding["message"])

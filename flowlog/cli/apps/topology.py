@@ -24,22 +24,34 @@ def as_text(document: Document) -> str:
     """Indented text: each sub-topology's sources, steps and sinks, then the stores."""
     lines = [f"app {document['app']}"]
     for part in document["sub_topologies"]:
-        lines += ["", f"sub-topology {part['number']}"]
+        lines += ["", f"sub-topology {part['number']}{_note(part)}"]
         lines += [f"  reads   {topic}" for topic in part["sources"]]
         lines += _step_lines(part["steps"])
         lines += [f"  writes  {topic}" for topic in part["sinks"]]
     if document["stores"]:
         lines += ["", "stores"]
         lines += [
-            f"  {store['name']}  {store['kind']}  changelog {store['changelog']}"
+            f"  {store['name']}  {store['kind']}  changelog {store['changelog']}{_note(store)}"
             for store in document["stores"]
         ]
     for view in document.get("views", ()):
         lines += ["", f"view {view['name']}", *(f"  {line}" for line in view["plan"].splitlines())]
         lines += [f"  store {name} keeps {bound}" for name, bound in view["bounds"].items()]
+        lines += _gathering_lines(view)
     if connectors := document.get("connectors"):
         lines += ["", "connectors", *map(_connector_line, connectors)]
     return "\n".join(lines) + "\n"
+
+
+def _note(entry: Document) -> str:
+    return f"  ({entry['note']})" if "note" in entry else ""
+
+
+def _gathering_lines(view: Document) -> Iterator[str]:
+    why_not, flaw = view["why_not_gathered"], view["flaw"]
+    yield "  gathered in one task" if view["is_gathered"] else f"  not gathered: {why_not}"
+    if flaw:
+        yield "  it may show rows that were never true" + ("" if flaw == why_not else f": {flaw}")
 
 
 def _connector_line(connector: Document) -> str:
@@ -203,7 +215,10 @@ class TopologyCommand(LocalCommand):
     help="mermaid is for Markdown, dot for Graphviz.",
 )
 def command(app: str, output: str) -> None:
-    """Show an app's graph without connecting anywhere."""
+    """Show an app's graph without connecting anywhere.
+
+    Views are shown as they run when they are new. flowlog app plan knows those that have state.
+    """
     document = describe(load_app(app).topology())
     match output:
         case "json":

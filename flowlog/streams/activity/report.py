@@ -68,11 +68,29 @@ class GraphTable(Struct, frozen=True):
 
 
 class GraphView(Struct, frozen=True):
-    """An SQL view. `bounds` says, by the name of each of its stores, what that store keeps."""
+    """An SQL view. `bounds` says, by the name of each of its stores, what that store keeps.
+
+    is_gathered: None in the reports of releases up to 0.4.0.
+    flaw: why it may show rows that were never true; "" if it cannot.
+    """
 
     name: str
     plan: str
     bounds: dict[str, str]
+    is_gathered: bool | None = None
+    why_not_gathered: str = ""
+    flaw: str = ""
+
+
+class GraphViewsTask(Struct, frozen=True):
+    """The one task of all gathered views.
+
+    topic: its input, which is not drawn. Its counts and its lag are in *parcels*, each of which has the
+        rows of one commit of an earlier task, or a part of them.
+    """
+
+    sub_topology: int
+    topic: str
 
 
 class Edge(Struct, frozen=True):
@@ -91,6 +109,7 @@ class Graph(Struct, frozen=True):
     tables: tuple[GraphTable, ...] = ()
     edges: tuple[Edge, ...] = ()
     views: tuple[GraphView, ...] = ()
+    views_task: GraphViewsTask | None = None
 
     @property
     def listed_tables(self) -> list[GraphTable]:

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING, Any
 from flowlog.streams.windows.kinds import WindowKind
 
 from .graph.connectors import DeclaredConnector
+from .graph.names import HELD_SUFFIX, INBOX
 from .graph.nodes import Node, StoreNode
 from .graph.sends import sent_topics
 from .graph.topics import carrier_of
 from .graph.walks import in_order, leads_to_state
 
 if TYPE_CHECKING:
-    from .topology import SubTopology, Topology
+    from .topology import SubTopology, Topology, ViewPlan
 
 
 def describe(topology: Topology) -> dict[str, Any]:
@@ -29,7 +30,9 @@ def describe(topology: Topology) -> dict[str, Any]:
     An app with sources or sinks also has `"connectors": [{"name", "kind", "description", "guarantee",
     "topic"}]`.
 
-    One with SQL views has `"views": [{"name", "plan", "bounds": {store: text}}]`.
+    One with SQL views has `"views": [{"name", "plan", "bounds": {store: text}, "is_gathered",
+    "why_not_gathered", "flaw"}]`; see `ViewPlan`. The sub-topology of the gathered views has a `"note"`, and so
+    have the stores that only it needs. An internal topic with a fixed count has `"partitions"`.
 
     `inputs` of a step are names of steps or of topics. `may_write_more`: it passes a topic to
     `ctx.send` that its source code does not show.
@@ -42,6 +45,7 @@ def describe(topology: Topology) -> dict[str, Any]:
                 "name": topic.name,
                 "kind": topic.kind,
                 "partitions_like": list(topic.like),
+                **({"partitions": topic.partitions} if topic.partitions else {}),
                 "config": dict(topic.config),
             }
             for topic in topology.internal_topics
@@ -67,7 +71,15 @@ def describe_views(topology: Topology) -> list[dict[str, Any]]:
         view = views.setdefault(part.view, {"name": part.view, "plan": part.plan, "bounds": {}})
         stores = [node] * node.has_store + [*node.side_stores]
         view["bounds"] |= {store.name: part.bound for store in stores}
-    return list(views.values())
+    return [view | _gathering(topology.view_plans.get(name)) for name, view in views.items()]
+
+
+def _gathering(plan: ViewPlan | None) -> dict[str, Any]:
+    if plan is None:
+        why_not = "it runs in the tasks of its input"
+        return {"is_gathered": False, "why_not_gathered": why_not, "flaw": ""}
+    why_not = "" if plan.is_gathered else plan.obstacle or "it shows only true rows anyway"
+    return {"is_gathered": plan.is_gathered, "why_not_gathered": why_not, "flaw": plan.flaw}
 
 
 def _connector(connector: DeclaredConnector) -> dict[str, Any]:
@@ -99,6 +111,7 @@ def _sub_topology(sub_topology: SubTopology) -> dict[str, Any]:
             dict.fromkeys([*sinks, *(topic for step in steps for topic in step["writes"])])
         ),
         "stores": [node.name for node in sub_topology.stores],
+        **({"note": "one task for all gathered views"} if sub_topology.channels else {}),
     }
 
 
@@ -157,7 +170,16 @@ def _store(topology: Topology, sub_topology: SubTopology, node: StoreNode) -> di
         "value": node.result_serde.name,
         "window": None if window is None else _window(window),
         "sub_topology": sub_topology.number,
+        **_note_of_store(node.name),
     }
+
+
+def _note_of_store(name: str) -> dict[str, str]:
+    if name == INBOX:
+        return {"note": "the input that waits for the gathered views"}
+    if name.endswith(HELD_SUFFIX):
+        return {"note": f"the rows that {name.removesuffix(HELD_SUFFIX)} has yet to publish"}
+    return {}
 
 
 def _window(window: WindowKind) -> dict[str, Any]:

@@ -261,12 +261,16 @@ class ViewPlan:
     flaw: why it may show rows that were never true; "" if it cannot.
     hops: those of its steps.
     stores: the names of those of its steps that have a store.
+    obstacle: why it cannot be gathered; "" if it can.
+    remedy: the change of the code that removes the flaw; "" if none does.
     """
 
     is_gathered: bool
     flaw: str
     hops: tuple[Node, ...]
     stores: tuple[str, ...]
+    obstacle: str
+    remedy: str
 
 
 class _Index:

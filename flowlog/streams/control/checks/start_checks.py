@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
-from itertools import product
+from itertools import filterfalse, product
 from typing import Final
 
 from msgspec import structs
@@ -36,9 +36,11 @@ from flowlog.streams.topology.graph.names import (
     UNREPORTED_SUFFIXES,
     changelog_topic,
     definition_topic,
+    serves_gathering,
 )
 from flowlog.streams.topology.graph.nodes import StoreNode, source_topics
 from flowlog.streams.topology.graph.walks import in_order
+from flowlog.streams.topology.graph.wiring import Gathered
 from flowlog.streams.topology.identity.checksums import KEY_FIELD, KEY_FUNCTION
 from flowlog.streams.topology.identity.definition import (
     MIGRATED_AWAY,
@@ -196,7 +198,10 @@ def _code_warnings(
 
 def _has_missed_records(topology: Topology, inventory: Inventory, node: StoreNode) -> bool:
     """Whether the store has a changelog, and the last commits of its inputs were made without it."""
-    if is_backfilled(node) or node.name in inventory.tables:
+    # The last commit of the views' task still names its stores after all its views were removed.
+    gathering = (part for part in topology.sub_topologies if part.channels)
+    is_gathered = any(stage.node is node for part in gathering for stage in part.stages)
+    if is_backfilled(node) or (node.name in inventory.tables and not is_gathered):
         return False
     topics = source_topics(node)
     last = [position for (topic, _), position in inventory.positions.items() if topic in topics]
@@ -300,12 +305,15 @@ def _new_on_consumed_topics(
 
 
 def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
-    """The repartition topics whose step was removed from the app, and is now back."""
+    """The repartition topics whose step was removed from the app, and is now back.
+
+    The gather topic is never among them, because a task may begin to write it for a new view.
+    """
     consumed = {topic for topic, _ in inventory.positions}
     for sub_topology in topology.sub_topologies:
         sources = {source.topic.name for source in sub_topology.sources}
         if sources & consumed:
-            written = {write.topic.name for write in sub_topology.writes}
+            written = {write.topic.name for write in sub_topology.writes if not write.channel}
             yield from sorted((written & consumed) - set(inventory.topics_of_commits(sources)))
 
 
@@ -319,8 +327,12 @@ def _refusals(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
             hint="internal topics are named after app and step: rename the step with name=",
             error_class=TopologyError,
         )
+    for view, message in ungathered_views(topology).items():
+        for store in topology.view_plans[view].stores:
+            yield needs_recompute(store, message, code="STEP_CHANGED", cheaper=UNDO)
     own = {node.name for _, node in topology.stores() if not node.failing_steps}
     known = {name for name in inventory.tables if not name.endswith(UNREPORTED_SUFFIXES)}
+    own, known = (set(filterfalse(serves_gathering, names)) for names in (own, known))
     renamed = _renamed(topology, own, known, inventory.partition_counts)
     if renamed is not None:
         yield ChangeFinding.of(renamed)
@@ -350,6 +362,15 @@ def _refusals(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
                 yield replace(ChangeFinding.of(error), hint=UNDO, recomputes=True)
             else:
                 yield ChangeFinding.of(error)
+
+
+def ungathered_views(topology: Topology) -> dict[str, str]:
+    """The views whose state is gathered, and which the code would partition, each with its refusal."""
+    return {
+        view: f"view {view} is stored in one task, and would now be partitioned, because {plan.obstacle}"
+        for view, plan in topology.view_plans.items()
+        if topology.stored_views.get(view) and not plan.is_gathered
+    }
 
 
 def check_partition_counts(
@@ -671,7 +692,13 @@ def _changed(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
     for change in changes:
         name, detail = change.store, change.detail
         start = f"{name} has changed, but its state was computed with"
-        if change.kind == "wiring":
+        if change.kind == "wiring" and detail == Gathered().text:
+            if not ungathered_views(topology):  # Their rebuild includes the tables after them.
+                message = (
+                    f"{name} is stored in the task of the gathered views, and would now leave it"
+                )
+                yield needs_recompute(name, message, code="STEP_CHANGED", cheaper=UNDO)
+        elif change.kind == "wiring":
             yield needs_recompute(name, f"{start} {detail}", code="STEP_CHANGED", cheaper=UNDO)
         elif (
             change.kind == "row function"

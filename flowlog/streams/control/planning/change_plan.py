@@ -11,14 +11,15 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
+from typing import Final
 
 from msgspec import structs
 
 from flowlog.base.text_values import plural
 from flowlog.errors import FlowlogError
-from flowlog.streams.control.checks.start_checks import findings
+from flowlog.streams.control.checks.start_checks import findings, ungathered_views
 from flowlog.streams.control.checks.state_changes import unreadable_history
-from flowlog.streams.control.resources.findings import ChangeFinding
+from flowlog.streams.control.resources.findings import ChangeFinding, needs_recompute
 from flowlog.streams.control.resources.inventory import Inventory, kind_of
 from flowlog.streams.errors import StateError
 from flowlog.streams.refusals import RESET, UNDO, rebuild_command, rebuild_hint
@@ -30,6 +31,7 @@ from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
 
 from .corrections import correction_gaps
+from .flawed_views import FlawedView, NewCode, flawed_views, gaining_views
 from .planned_parts import PlannedPart, Way, by_view, column_warnings, planned_parts
 from .rebuild_input import InputFacts, history_topics, input_gaps
 from .rebuild_plan import (
@@ -40,6 +42,9 @@ from .rebuild_plan import (
     stores_to_keep,
     unfit_stores,
 )
+
+_OF_MOVES: Final = "OFFSETS_MOVED", "PARTITIONS_CHANGED", "STEP_RENAMED"
+"""The refusals that follow when a view leaves the views' task. Its own refusal has the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +71,7 @@ class ChangePlan:
     can_start: workers with this code would start now.
     hint, command: what to do next. The command is "" if the code has to change first.
     reads: by topic, how many records are processed again, at most.
+    flawed_views: those that may show false rows once the code is deployed. They keep no worker from starting.
     """
 
     parts: Sequence[PlannedPart]
@@ -75,6 +81,7 @@ class ChangePlan:
     command: str
     reads: Mapping[str, int] = field(default_factory=dict)
     costs: Sequence[str] = ()
+    flawed_views: Sequence[FlawedView] = ()
 
 
 def advised_findings(topology: Topology, inventory: Inventory) -> list[ChangeFinding]:
@@ -110,21 +117,24 @@ def plan_change(
     inputs: InputFacts,
     open_letters: Sequence[Letter] = (),
     refusals: Sequence[FlowlogError] = (),
+    code: NewCode | None = None,
 ) -> ChangePlan:
     """Compare the code with the live version, whether or not the code has a higher `version=`.
 
     Args:
         live: with its `definitions`.
         refusals: of the checks that ask the cluster.
+        code: without it, the plan has no `flawed_views`.
     """
     is_raised = topology.app != live.app
     change_findings = _findings(topology, live, refusals)
     route = _route(topology, live, change_findings)
     parts = planned_parts(topology, live, change_findings, route.kept, route.way)
+    flawed = _flawed_views(topology, live, change_findings, route, code) if code else []
     blocked = _blocking_letter(topology, live, route, open_letters)
     if is_raised:  # A rebuild has its own checks, and leaves the live version's state alone.
         route = replace(route, obstacle=route.obstacle or next(iter(refusals), blocked))
-        hint = _raised_hint(route, change_findings)
+        hint = _raised_hint(route, change_findings, gaining_views(topology, code) if code else ())
         change_findings = [ChangeFinding.of(route.obstacle)] if route.obstacle else []
         command = (
             change_findings[0].command
@@ -160,7 +170,7 @@ def plan_change(
         by_view(parts, ViewNames(topology, live.definition.stores)),
         _distinct(change_findings),
     )
-    return ChangePlan(parts, change_findings, can_start, hint, command, reads, costs)
+    return ChangePlan(parts, change_findings, can_start, hint, command, reads, costs, flawed)
 
 
 def plan_return(topology: Topology, versions: Versions) -> ChangePlan:
@@ -206,6 +216,8 @@ def _findings(
     change_findings += map(ChangeFinding.of, refusals)
     views = ViewNames(topology, live.definition.stores)
     edited = views.edited & {views.view_of(name) for name in refused}
+    if ungathered_views(topology):
+        change_findings = [finding for finding in change_findings if finding.code not in _OF_MOVES]
     return [
         _about_view(finding, views)
         for finding in change_findings
@@ -366,8 +378,30 @@ def _advised(finding: ChangeFinding, route: ChangeRoute, app: str) -> ChangeFind
     return replace(finding, hint=hint, command=route.command)
 
 
-def _raised_hint(route: ChangeRoute, change_findings: Sequence[ChangeFinding]) -> str:
+def _flawed_views(
+    topology: Topology,
+    live: Inventory,
+    change_findings: Sequence[ChangeFinding],
+    route: ChangeRoute,
+    code: NewCode,
+) -> list[FlawedView]:
+    """The views that stay flawed on this route. One command serves all that only need a recompute."""
+
+    def advise(stores: Sequence[str]) -> tuple[str, str]:
+        wishes = [needs_recompute(store, "") for store in stores]
+        wider = _route_for(topology, live, [*change_findings, *wishes])
+        return _advised(wishes[0], wider, live.app).hint, wider.command
+
+    return flawed_views(topology, code, route.kept, advise)
+
+
+def _raised_hint(
+    route: ChangeRoute, change_findings: Sequence[ChangeFinding], gaining: Sequence[str]
+) -> str:
+    """`gaining`: see `gaining_views`."""
     if not any(finding.code or finding.recomputes for finding in change_findings):
+        if gaining and route.way == "rebuild":
+            return f"after the rebuild, these views show only true rows: {', '.join(gaining)}"
         return (
             "no change was found that needs a rebuild: with the live version=, a restart is enough"
         )

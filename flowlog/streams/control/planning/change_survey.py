@@ -22,11 +22,15 @@ from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.backfill import is_backfilled
 
 from .change_plan import ChangePlan, plan_change, plan_return
+from .flawed_views import NewCode
 from .rebuild_input import survey_input
 
 
-def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
-    """Survey the cluster, and plan the change to this code. `topology` must come from `as_placed`."""
+def survey_change(admin: Admin, topology: Topology, code: NewCode | None = None) -> ChangePlan:
+    """Survey the cluster, and plan the change to this code; see `plan_change`.
+
+    `topology` must come from `as_placed`.
+    """
     name, version = name_and_version(topology.app)
     versions = VersionLog(admin, name, refuses_hidden=True).refresh()
     if version < versions.live:
@@ -43,9 +47,8 @@ def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
     refusals += history_problems(admin, topology, is_live=live.app == topology.app)
     letters = AppLetters(admin, live.app, topology).of_version(live.app)
     inputs = survey_input(admin, topology, resumes=False)
-    plan = plan_change(
-        topology, live, inputs, [letter for letter in letters if not letter.is_settled], refusals
-    )
+    open_letters = [letter for letter in letters if not letter.is_settled]
+    plan = plan_change(topology, live, inputs, open_letters, refusals, code)
     if versions.next == version:
         hint = f"version {version} is held or being built: flowlog app promote switches to it, and a rebuild starts over"
         return replace(plan, hint=hint)

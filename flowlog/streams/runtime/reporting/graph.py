@@ -11,6 +11,7 @@ from flowlog.streams.activity.report import (
     GraphTable,
     GraphTopic,
     GraphView,
+    GraphViewsTask,
     TopicRole,
 )
 from flowlog.streams.on_error import Dlq
@@ -53,7 +54,9 @@ def graph_of(topology: Topology) -> Graph:
     )
     topics = _topics(topology, list(edges))
     views = tuple(GraphView(**view) for view in describe_views(topology))
-    return Graph(tuple(steps.values()), tuple(topics), tuple(tables), tuple(edges), views)
+    gathering = (sub for sub in topology.sub_topologies if sub.channels)
+    task = next((GraphViewsTask(sub.number, sub.topics[0]) for sub in gathering), None)
+    return Graph(tuple(steps.values()), tuple(topics), tuple(tables), tuple(edges), views, task)
 
 
 def _in_order(sub: SubTopology) -> list[Node]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.walks import (
@@ -22,8 +22,29 @@ from flowlog.streams.topology.topology import ViewPlan
 
 from .delays import is_guarded
 
-_ASKED: Final = "it has partitioned=True"
-_STORED: Final = "its state is partitioned, until it is rebuilt"
+
+class _Obstacle(NamedTuple):
+    """Why a view is partitioned, and the change of the code that lets it be gathered."""
+
+    reason: str = ""
+    remedy: str = ""
+
+    @classmethod
+    def of_reader(cls, reason: str, reader: str) -> _Obstacle:
+        copy = "the same query under another name, with partitioned=True"
+        return cls(reason, f"give {reader} a copy of each view that it depends on: {copy}")
+
+
+_NONE: Final = _Obstacle()
+_ASKED: Final = _Obstacle("it has partitioned=True", "remove that, if one core is enough for it")
+_TIMED: Final = _Obstacle(
+    "it goes by event time", "leave out grace=, if the view may keep all its rows"
+)
+_BEHIND_VIEWS: Final = _Obstacle(
+    "its input comes from a task that reads a gathered view",
+    "write the steps between the two views as a view too",
+)
+_STORED: Final = _Obstacle("its state is partitioned, until it is rebuilt")
 
 
 def plan_views(
@@ -69,12 +90,12 @@ class _Planner:
     def plans(self) -> dict[str, ViewPlan]:
         while obstacles := dict(self._shared_obstacles(gathered := self._wanted())):
             self._obstacles |= obstacles
-        return {
-            view: ViewPlan(
-                view in gathered, self._flaw(view, gathered), tuple(hops), tuple(self._stores[view])
-            )
-            for view, hops in self._hops.items()
-        }
+        return {view: self._plan(view, gathered) for view in self._hops}
+
+    def _plan(self, view: str, gathered: Collection[str]) -> ViewPlan:
+        flaw, obstacle = self._flaw(view, gathered), self._obstacles.get(view, _NONE)
+        hops, stores = tuple(self._hops[view]), tuple(self._stores[view])
+        return ViewPlan(view in gathered, flaw.reason, hops, stores, obstacle.reason, flaw.remedy)
 
     def _wanted(self) -> set[str]:
         free = self._hops.keys() - self._obstacles.keys()
@@ -112,23 +133,25 @@ class _Planner:
         [hop] = hops
         return hop.emits_changes or any(step.in_view and step.is_merge for step in steps)
 
-    def _own_obstacle(self, view: str) -> str:
+    def _own_obstacle(self, view: str) -> _Obstacle | None:
         result = self._results[view]
         assert result.in_view is not None, view
         if result.in_view.is_partitioned:
             return _ASKED
         if result.in_view.has_grace:
-            return "it goes by event time"
+            return _TIMED
         if any(map(is_guarded, self._hops[view])):
             # All gathered views share one stream time, so other views' inputs would move that step's.
             timed = (step for step in steps_from(*self._hops[view]) if step.time.refuses_ahead)
-            return f"its rows reach {min(step.public_name for step in timed)}, which goes by time"
+            name = min(step.public_name for step in timed)
+            return _Obstacle.of_reader(f"its rows reach {name}, which goes by time", name)
         for step in sorted(steps_from(*self._hops[view]), key=lambda step: step.name):
             if step.needs_order and not follows_changes(step):
-                return f"its rows reach {step.public_name}, which needs them in the order of time"
-        return _STORED if self._stored.get(view) is False else ""
+                reason = f"its rows reach {step.public_name}, which needs them in the order of time"
+                return _Obstacle.of_reader(reason, step.public_name)
+        return _STORED if self._stored.get(view) is False else None
 
-    def _shared_obstacles(self, views: Collection[str]) -> Iterator[tuple[str, str]]:
+    def _shared_obstacles(self, views: Collection[str]) -> Iterator[tuple[str, _Obstacle]]:
         """The views that keep the views' task from being a task of its own, with the reasons."""
         gathered_hops = {hop for view in views for hop in self._hops[view]}
         other_hops = set(self._writers) - gathered_hops
@@ -142,11 +165,12 @@ class _Planner:
         shared += [(step, step) for step in inside if not outside.isdisjoint(step.tables_read)]
         for met, step in sorted(shared, key=lambda pair: pair[1].name):
             nearest = reachable([met], lambda node: () if node in gathered_hops else node.parents)
+            reason = f"{step.public_name} combines it with partitioned input"
             for hop in nearest & gathered_hops:
-                yield hop.public_name, f"{step.public_name} combines it with partitioned input"
+                yield hop.public_name, _Obstacle.of_reader(reason, step.public_name)
         if not shared:
             for hop in self._steps_after_task(inside, gathered_hops, other_hops) & gathered_hops:
-                yield hop.public_name, "its input comes from a task that reads a gathered view"
+                yield hop.public_name, _BEHIND_VIEWS
 
     def _steps_after_task(
         self, inside: set[Node], gathered_hops: set[Node], other_hops: set[Node]
@@ -179,13 +203,17 @@ class _Planner:
     def _steps_in_tasks(starts: Iterable[Node], hops: Collection[Node]) -> set[Node]:
         return set[Node]().union(*(steps_in_task(start, hops) for start in starts))
 
-    def _flaw(self, view: str, gathered: Collection[str]) -> str:
+    def _flaw(self, view: str, gathered: Collection[str]) -> _Obstacle:
         if not self._may_be_false(view):
-            return ""
+            return _NONE
         if view not in gathered:
             return self._obstacles[view]
         others = self._views_read_by(view, through=gathered).difference(gathered)
-        return f"it reads {min(others)}, which is partitioned" if others else ""
+        if not others:
+            return _NONE
+        reason, remedy = self._obstacles.get(other := min(others), _NONE)
+        remedy = remedy and f"as for {other}, {reason}: {remedy}"
+        return _Obstacle(f"it reads {other}, which is partitioned", remedy)
 
 
 def _readers(hops: Iterable[Node]) -> list[Node]:

@@ -67,6 +67,11 @@ def gather_topic(app: str) -> str:
     return repartition_topic(app, INBOX)
 
 
+def serves_gathering(store: str) -> bool:
+    """Whether a store is one that the views' task adds to those of the app's steps."""
+    return store == INBOX or store.endswith(HELD_SUFFIX)
+
+
 def routed_topic(app: str, topic: str) -> str:
     """The repartition topic through which a repartitioned app reads an input."""
     return f"{app}-{topic}{ROUTED_SUFFIX}"

@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from flowlog.streams.connectors.corrections import CorrectedSource
 from flowlog.streams.topology.graph.connectors import DeclaredConnector
+from flowlog.streams.topology.graph.names import serves_gathering
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.topology import Topology, all_steps
@@ -76,7 +77,8 @@ class StepDigests:
             for setting in (topology.app, topology.on_error, topology.time_rules)
         ]
         for node, digest in self._steps.items():
-            by_part[f"step {node.name}"].append(digest)
+            if not serves_gathering(node.name):  # These follow from the views.
+                by_part[f"step {node.name}"].append(digest)
         for connector in topology.connectors:
             outside = (
                 (connector.source, connector.is_history)

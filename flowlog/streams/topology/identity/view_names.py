@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
+from flowlog.streams.topology.graph.names import INBOX
 from flowlog.streams.topology.graph.wiring import view_in
 from flowlog.streams.topology.topology import Topology, all_steps
 
@@ -48,5 +49,8 @@ class ViewNames:
         )
 
     def shown(self, names: Iterable[str]) -> list[str]:
-        """The names, with the parts of each view replaced by the view's name."""
-        return list(dict.fromkeys(self.view_of(name) or name for name in names))
+        """The names, with the parts of each view replaced by the view's name.
+
+        The store that all gathered views share is left out.
+        """
+        return list(dict.fromkeys(self.view_of(name) or name for name in names if name != INBOX))
