@@ -26,13 +26,19 @@ class QueryClient:
 
     def __init__(self, cluster: Cluster, topology: Topology) -> None:
         """The app's topics must already exist."""
-        admin = admin_of(cluster)
-        self.topology = with_view_plans(admin, topology)
-        self.owners = Owners(admin, topology.app, self.topology)
         self.access = cluster.settings.http
-        self._cluster = cluster
+        self._cluster, self._code = cluster, topology
         self._counts: dict[int, Mapping[int, int]] = {}
         """By the number of the app's placement, how many tasks each sub-topology has."""
+
+    @cached_property
+    def topology(self) -> Topology:
+        """With the plans that the views have at the first query. A reset may have changed them before."""
+        return with_view_plans(admin_of(self._cluster), self._code)
+
+    @cached_property
+    def owners(self) -> Owners:
+        return Owners(admin_of(self._cluster), self._code.app, self.topology)
 
     @property
     def global_rows(self) -> GlobalTables:

@@ -3,12 +3,17 @@
 A view keeps the plan that it began with, because its state is partitioned for that plan. Only a partitioned
 view has repartition topics, and only a gathered one has a changelog for held rows, which is created before
 its others. A reset deletes all of these, and a rebuild uses other names, so both let a view begin anew.
+
+Some clusters have an app's topics made in advance, or ACLs for each of them by name. If those were chosen
+for a release without gathered views, a new view is partitioned too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from functools import cached_property
 
+from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.compile import with_stored_views
 from flowlog.streams.topology.graph.names import (
@@ -29,14 +34,17 @@ def with_view_plans(admin: Admin, topology: Topology) -> Topology:
     if not topology.view_plans:
         return topology
     topics, (app, version) = admin.partition_counts(), name_and_version(topology.app)
-    stored = stored_views(topology, topology.app, topics)
-    if version > 1 and topology.view_plans.keys() - stored.keys():
+    stored = _Version(admin, topology.app, topics).stored_views(topology)
+    new = topology.view_plans.keys() - stored.keys()
+    if new and is_gathering_forbidden(admin, topology.app, topics):
+        stored |= dict.fromkeys(new, False)
+    elif new and version > 1:
         versions = VersionLog(admin, app).refresh()
-        live = application_id(app, versions.live)
+        live = _Version(admin, application_id(app, versions.live), topics)
         if versions.next == version:
-            stored = copied_views(topology, live, topics, versions.kept) | stored
+            stored = live.copied_views(topology, versions.kept) | stored
         else:  # No rebuild has said yet what it copies.
-            stored = stored_views(topology, live, topics) | stored
+            stored = live.stored_views(topology) | stored
     return with_stored_views(topology, stored)
 
 
@@ -45,30 +53,58 @@ def for_rebuild(admin: Admin, topology: Topology, live: str, kept: Collection[st
     if not topology.view_plans:
         return topology
     topics = admin.partition_counts()
-    return with_stored_views(topology, copied_views(topology, live, topics, kept))
+    if is_gathering_forbidden(admin, topology.app, topics):
+        return with_stored_views(topology, dict.fromkeys(topology.view_plans, False))
+    return with_stored_views(topology, _Version(admin, live, topics).copied_views(topology, kept))
 
 
-def stored_views(topology: Topology, app: str, topics: Collection[str]) -> dict[str, bool]:
-    """For each view that has state in the version with this application id, whether it is gathered."""
-    found = {
-        view: _is_gathered(app, view, plan, topics) for view, plan in topology.view_plans.items()
-    }
-    return {view: is_gathered for view, is_gathered in found.items() if is_gathered is not None}
-
-
-def copied_views(
-    topology: Topology, live: str, topics: Collection[str], kept: Collection[str]
-) -> dict[str, bool]:
-    """Like `stored_views`, for the views of which a rebuild copies stores from the live version."""
-    plans, stored = topology.view_plans, stored_views(topology, live, topics)
-    return {view: stored[view] for view in stored if not set(kept).isdisjoint(plans[view].stores)}
-
-
-def _is_gathered(app: str, view: str, plan: ViewPlan, topics: Collection[str]) -> bool | None:
-    if changelog_topic(app, view + HELD_SUFFIX) in topics:
-        return True
-    if any(repartition_topic(app, hop.name) in topics for hop in plan.hops):
+def is_gathering_forbidden(admin: Admin, app: str, topics: Collection[str]) -> bool:
+    """Whether the ACLs hide the app's gather topic. `topics`: those that the cluster lists."""
+    if gather_topic(app) in topics:
         return False
-    if not any(changelog_topic(app, store) in topics for store in plan.stores):
-        return None
-    return view not in plan.stores and gather_topic(app) in topics  # A stream holds no rows.
+    try:
+        admin.refuse_hidden([gather_topic(app)])
+    except ClientError as error:
+        if error.code != NOT_ALLOWED:
+            raise
+        return True
+    return False
+
+
+class _Version:
+    """What the cluster has of the version with one application id."""
+
+    def __init__(self, admin: Admin, app: str, partition_counts: Mapping[str, int]) -> None:
+        self._admin, self._app, self._counts = admin, app, partition_counts
+
+    def stored_views(self, topology: Topology) -> dict[str, bool]:
+        """For each view that has state here, whether it is gathered."""
+        found = {view: self._is_gathered(view, plan) for view, plan in topology.view_plans.items()}
+        return {view: is_gathered for view, is_gathered in found.items() if is_gathered is not None}
+
+    def copied_views(self, topology: Topology, kept: Collection[str]) -> dict[str, bool]:
+        """Like `stored_views`, for the views of which a rebuild copies stores from here."""
+        plans, stored, names = topology.view_plans, self.stored_views(topology), set(kept)
+        return {view: stored[view] for view in stored if not names.isdisjoint(plans[view].stores)}
+
+    def _is_gathered(self, view: str, plan: ViewPlan) -> bool | None:
+        app, counts = self._app, self._counts
+        changelogs = [counts.get(changelog_topic(app, store), 0) for store in plan.stores]
+        is_partitioned = max(changelogs, default=0) > 1 or any(
+            repartition_topic(app, hop.name) in counts for hop in plan.hops
+        )
+        if changelog_topic(app, view + HELD_SUFFIX) in counts:
+            # With the topics of both plans, somebody else has made those of one.
+            return not is_partitioned or self._last_inputs.get(view) == gather_topic(app)
+        if is_partitioned:
+            return False
+        if not any(changelogs):
+            return None
+        return view not in plan.stores and gather_topic(app) in counts  # A stream holds no rows.
+
+    @cached_property
+    def _last_inputs(self) -> dict[str, str]:
+        """By store, a topic that its task has read as of its last commit."""
+        commits = self._admin.positions(self._app).items()
+        oldest_first = sorted(commits, key=lambda commit: commit[1].commit_number)
+        return {store: topic for (topic, _), position in oldest_first for store in position.stores}

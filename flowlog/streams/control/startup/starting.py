@@ -26,12 +26,13 @@ from flowlog.streams.control.checks.returned_sinks import (
     returned_sinks,
 )
 from flowlog.streams.control.creating import RECHECK_AFTER_S
+from flowlog.streams.control.logs.stored_views import is_gathering_forbidden
 from flowlog.streams.control.planning.change_plan import doubts, problems
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
 from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import offsets_moved, rebuild_command
-from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.graph.names import gather_topic, name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .key_spelling import choose_spelling, keep_first_spelling
@@ -93,6 +94,14 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
             rebuild_command(views),
             option,
         )
+    if _gives_up_gathering(admin, topology, inventory):
+        log.warning(
+            "%s: the ACLs do not allow the topic %s, so new views are partitioned, and may show rows"
+            " that were never true. To change that, run flowlog acl grant-app %s, and then rebuild them",
+            app,
+            gather_topic(app),
+            name_and_version(app)[0],
+        )
     if inventory.unused_topics:
         log.warning(
             "%s: no step uses these topics any more; unless another app does, delete them:"
@@ -101,6 +110,13 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
             " ".join(inventory.unused_topics),
             option,
         )
+
+
+def _gives_up_gathering(admin: Admin, topology: Topology, inventory: Inventory) -> bool:
+    """Whether a view begins partitioned only because of the ACLs."""
+    plans = (topology.view_plans[view] for view in topology.stored_views)
+    has_new = any(plan.flaw and inventory.tables.isdisjoint(plan.stores) for plan in plans)
+    return has_new and is_gathering_forbidden(admin, topology.app, inventory.partition_counts)
 
 
 def _inventory(admin: Admin, topology: Topology) -> Inventory:
