@@ -5,6 +5,7 @@ import resource
 import socket
 import sys
 import threading
+import time
 from contextlib import closing, contextmanager, suppress
 from types import SimpleNamespace
 from uuid import uuid4
@@ -19,6 +20,7 @@ from flowlog.broker.cluster.joining import JOIN
 from flowlog.broker.handlers import describe_cluster
 from flowlog.cli.common.loading import load_app
 from flowlog.cli.diagnose.doctor import cluster as cluster_checks
+from flowlog.cli.diagnose.doctor import gathered_views
 from flowlog.cli.diagnose.doctor.app import (
     check_deleted,
     check_errors,
@@ -44,14 +46,17 @@ from flowlog.streams.activity.report import (
     ErrorReport,
     Graph,
     GraphStep,
+    GraphView,
+    GraphViewsTask,
+    StepReport,
     TaskReport,
     WorkerReport,
 )
-from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerActivity
+from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerActivity, summarize
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.security.secured import Keys
 from tests.console.world import broker_with_set_aside_records
-from tests.e2e.running_worker import RunningWorker
+from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.waiting import wait_until
 
 APP = """
@@ -416,3 +421,110 @@ def test_late_records_that_are_dropped_are_a_loss(doctor, flowlog_broker, tmp_pa
         worker.wait_until(lambda: worker.ask("/v1/activity")["losses"], "noticed")
         _, found = doctor(bootstrap, name)
     assert found["losses"].message.startswith("records came too late")
+
+
+# Gathered views
+
+GATHER = "shop-flowlog-views-repartition"
+
+
+def views_reading(before=None, *, polling_s=0.0, topic=GATHER, **busy_s):
+    """Of a worker with two gathered views, and the step `own` in another task."""
+    views = tuple(GraphView(name, "", {}, is_gathered=True) for name in ("totals", "most"))
+    steps = [
+        GraphStep(f"step:{view.name}", view.name, "table", 1, view=view.name) for view in views
+    ]
+    steps.append(GraphStep("step:own", "own", "map", 0))
+    steps_s = sum(busy_s.values())
+    report = WorkerReport(
+        app="shop",
+        run_id="1",
+        uptime_s=steps_s + polling_s,
+        graph=Graph(tuple(steps), views=views, views_task=GraphViewsTask(1, GATHER)),
+        steps=tuple(StepReport(name, {}, seconds) for name, seconds in busy_s.items()),
+        topics={"orders": round(100 * steps_s)},
+        tasks=(TaskReport("1_0", "running", (topic,)),),
+        thread_s={"steps": steps_s, "polling": polling_s},
+    )
+    return summarize("shop", [WorkerActivity("m", "h", "h:1", "ok", report=report)], before)
+
+
+@pytest.mark.parametrize(
+    ("times", "lag", "waited_s", "status"),
+    [
+        ({"totals": 0.4, "most": 1.5, "own": 0.1}, 9, 30, "warning"),
+        ({"totals": 0.4, "most": 1.5, "own": 0.1}, 9, 1, "ok"),
+        ({"totals": 0.4, "most": 1.5, "own": 0.1}, 5_000, None, "warning"),
+        ({"totals": 0.4, "most": 1.5, "own": 0.1}, 500, None, "ok"),
+        ({"most": 0.5, "own": 1.5}, 9, 30, "ok"),
+        ({"most": 1.4, "polling_s": 0.6}, 9, 30, "ok"),
+        ({"most": 2, "topic": "orders"}, 9, 30, None),
+    ],
+)
+def test_gathered_views_have_outgrown_their_core_if_they_fill_it_and_lag(
+    times, lag, waited_s, status
+):
+    first, inputs = views_reading(), [{"topic": "orders", "lag": lag, "lag_seconds": waited_s}]
+    found = list(gathered_views.check_views_task(views_reading(first, **times), first, inputs, "a"))
+    assert [finding.status for finding in found] == [status] * bool(status)
+    if status == "warning":
+        assert "take 95% of the time" in found[0].message
+        assert found[0].try_command == "flowlog app rebuild a --table most"
+
+
+def test_a_busy_step_of_the_gathered_views_gets_no_more_workers():
+    found = check_steps(views_reading(views_reading(), most=2), "shop")
+    assert (found.status, "add workers" in found.hint) == ("warning", False)
+
+
+def test_parcels_are_not_counted_as_records():
+    rows = [{"topic": topic, "lag": 4, "lag_seconds": len(topic)} for topic in ("a", GATHER)]
+    assert check_lag(rows, "shop", parcels=GATHER).message == (
+        "4 records unread, and 4 parcels of rows for the gathered views; the oldest, a parcel, has"
+        " waited 30s"
+    )
+
+
+@pytest.mark.thorough
+def test_gathered_views_are_healthy_until_they_outgrow_their_core(
+    doctor, ask, flowlog_broker, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(gathered_views, "BEHIND_S", 1.0)
+    monkeypatch.setattr("flowlog.cli.diagnose.doctor.app.LAG_S", 1.0)
+    name, bootstrap, work_s = f"doctor-{uuid4().hex[:8]}", flowlog_broker.bootstrap, [0.0]
+    app = fl.App(name, partitions=2)
+    app.table(name, value=int)
+    sizes = app.view("sizes", f'select value, count(*) as n from "{name}" group by all')
+
+    @app.stream(sizes)
+    def score(row: dict) -> None:
+        time.sleep(work_s[0])  # It stands for work.
+
+    def send(count):
+        with producing(bootstrap) as producer:
+            for number in range(count):
+                producer.produce(name, str(number), str(number))
+
+    with RunningWorker(app, bootstrap, tmp_path / "state") as worker:
+        send(10)
+        worker.wait_until(lambda: len(worker.table("sizes")) == 10, "computed")
+        healthy = doctor(bootstrap, name)[1]
+        texts = [ask("app", "top", name, "--once"), ask("app", "describe", name)]
+        work_s[0] = 0.01
+        try:
+            send(20_000)
+            wait_until(lambda: doctor(bootstrap, name)[1]["views"].status == "warning", what="full")
+            full = doctor(bootstrap, name)[1]
+        finally:
+            work_s[0] = 0.0
+    assert [healthy[check].status for check in ("views", "lag", "steps")] == ["ok"] * 3
+    assert "give sizes partitioned=True and the app version=2, and rebuild" in full["views"].hint
+    assert full["views"].command.startswith("flowlog app rebuild APP --table sizes")
+    assert full["lag"].hint == "the likely cause: the gathered views fill their core"
+    for finding in *healthy.values(), *full.values():
+        assert "flowlog-views" not in finding.message
+        assert "add workers" not in (finding.hint or "")
+    for text in texts:  # Only topics have such names.
+        names = [line.split()[0] for line in text.splitlines() if "flowlog-" in line]
+        assert all(first.startswith((name, "127.")) for first in names), text
+    assert "Its numbers count parcels" in texts[0]

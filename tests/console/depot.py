@@ -31,5 +31,7 @@ label.to(fl.io.sql(f"sqlite:///{FOLDER}/labels.db", table="labels", key=()))
 per_city.to(fl.io.sql(f"sqlite:///{FOLDER}/cities.db", table="cities", key="city"))
 
 counts = "select city, count(*) as size from parcels group by all"
-sizes = app.view("sizes", f"select size, count(*) as cities from ({counts}) group by all")
+cities = f"select size, count(*) as cities from ({counts}) group by all"
+sizes = app.view("sizes", cities)
+app.view("spread", cities, partitioned=True)
 sizes.to(fl.io.sql(f"sqlite:///{FOLDER}/sizes.db", table="sizes"))

@@ -199,11 +199,25 @@ def test_a_view_is_one_box_that_opens(tab):
     expect(boxes).to_have_count(1)
     expect(tab.page.locator(".node.repartition")).to_have_count(1)  # that of per_city
     boxes.click()
-    expect(tab.page.locator(".node.repartition")).to_have_count(3)
     expect(tab.page.locator("a.node.step", has_text="sizes").last).to_be_visible()
-    assert boxes.count() > 1
+    expect(boxes).not_to_have_count(1)
+    expect(tab.page.locator(".node.repartition")).to_have_count(1)  # The view is gathered.
+    tab.page.locator("button.node.step", has_text="spread").click()
+    expect(tab.page.locator(".node.repartition")).to_have_count(3)
     tab.press("Close the views")
     expect(boxes).to_have_count(1)
+
+
+def test_gathered_views_show_their_plan_and_count_parcels_apart(tab):
+    answer_with(tab, "app", lambda _: {"lag": 1_207, "waiting_parcels": 7})
+    tab.open("apps/depot")
+    tab.shows(
+        "View sizes Gathered in one task.",
+        "View spread Not gathered: it has partitioned=True. It may show rows that were never true.",
+        "input of the gathered views",
+    )
+    tab.shows("Lag\n1,200\nParcels for views\n7", within=".stats")
+    expect(tab.page.locator("main")).not_to_contain_text(re.compile("flowlog-(views|held)"))
 
 
 @on_a_phone

@@ -9,7 +9,7 @@ topics exactly; without it, they are recognised by their names.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -22,7 +22,7 @@ from flowlog.cli.common import options
 from flowlog.cli.common.commands import Group
 from flowlog.cli.common.deleting import position_in_words, records_in
 from flowlog.cli.common.loading import is_code, load_app
-from flowlog.cli.common.output import Column, emit, emit_document, table_section
+from flowlog.cli.common.output import Column, Row, emit, emit_document, table_section
 from flowlog.cli.common.text import plural
 from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
 from flowlog.client.groups import names_for_hints
@@ -51,7 +51,13 @@ from flowlog.streams.control.planning.rebuild_plan import lookup_notes
 from flowlog.streams.control.resources.inventory import Inventory, kind_of, take_inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import unfinished_reset
-from flowlog.streams.topology.graph.names import CRON_SUFFIX, application_id, changelog_topic
+from flowlog.streams.topology.graph.names import (
+    CRON_SUFFIX,
+    application_id,
+    changelog_topic,
+    gather_topic,
+    serves_gathering,
+)
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
@@ -137,6 +143,8 @@ def describe_command(app: str) -> None:
     inputs = input_rows(cluster, name, topology, chosen.note)
     for note in deleted_notes((row["topic"], row["deleted_unread"]) for row in inputs):
         chosen.note(f"warning: {note}")
+    for note in parcel_notes(name, inputs):
+        chosen.note(note)
     if waiting := waiting_count(inventory.positions):
         chosen.note(f"the lag leaves out {plural(waiting, 'record')} waiting for calls")
     document: dict[str, Any] = {
@@ -328,12 +336,23 @@ def input_rows(
     return sorted(rows, key=lambda row: (row["sub_topology"] or 0, row["topic"]))
 
 
+def parcel_notes(app: str, inputs: Iterable[Row]) -> list[str]:
+    """What the numbers of the gather topic mean, if it is among these `input_rows`."""
+    return [
+        f"{row['topic']} is the input of the gathered views. Its numbers count parcels, each with"
+        " many rows"
+        for row in inputs
+        if row["topic"] == gather_topic(app)
+    ]
+
+
 def _table_rows(inventory: Inventory, topology: Topology | None) -> list[dict[str, Any]]:
 
     if topology is not None:
         topics = {node.name: topology.changelog_of(node) for _, node in topology.tables()}
     else:
-        named = {name: changelog_topic(inventory.app, name) for name in sorted(inventory.tables)}
+        names = sorted(name for name in inventory.tables if not serves_gathering(name))
+        named = {name: changelog_topic(inventory.app, name) for name in names}
         topics = {
             name: topic for name, topic in named.items() if topic in inventory.internal_topics
         }

@@ -86,6 +86,7 @@ def show_app(context: Context, name: Name) -> dict[str, Any]:
     """One app in full.
 
     `activity` is an `AppActivity`. `topic_flows` has rates and lags for the topics of its graph.
+    `waiting_parcels` is the lag of the gathered views; see `GraphViewsTask`.
     """
     sample = context.sampler.latest()
     group = context.activities.group_of(sample, name)
@@ -98,7 +99,7 @@ def show_app(context: Context, name: Name) -> dict[str, Any]:
         )
         for worker in activity.workers
     )
-    read = {part.topic for part in group.lags}
+    read, task = {part.topic for part in group.lags}, graph.views_task
     flows = [
         {
             "name": topic.name,
@@ -112,6 +113,7 @@ def show_app(context: Context, name: Name) -> dict[str, Any]:
         **app_row(context, group, activity),
         "activity": structs.replace(activity, workers=workers, graph=graph),
         "topic_flows": flows,
+        "waiting_parcels": group.lag(task.topic).lag if task and task.topic in read else None,
         "sink_lags": {
             connector.group: sample.groups[connector.group].lag().lag
             for connector in activity.connectors

@@ -27,11 +27,13 @@ from flowlog.streams.control.logs.app_logs import read_stale_tables
 from flowlog.streams.control.planning.change_plan import advised_findings
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
 from flowlog.streams.refusals import rebuild_hint
+from flowlog.streams.topology.graph.names import gather_topic
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .connectors import diagnose_connectors
 from .findings import Finding, Status, guarded, listed
+from .gathered_views import FULL_CORE, check_views_task, gathered_steps
 from .missing_data import check_left_out, check_letters, check_losses
 
 MEASURE_S: Final = 2.0
@@ -76,11 +78,15 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     )
     yield from check_worker_versions(activity)
     inputs: list[Row] = []
+    of_views: list[Finding] = []
     if inventory.positions:
         notes: list[str] = []
         inputs += input_rows(cluster, name, topology, notes.append)
         waiting = waiting_count(inventory.positions)
-        yield check_lag(inputs, given, obstacle_of(activity, first), waiting=waiting)
+        of_views += check_views_task(activity, first, inputs, "APP" if topology is None else given)
+        is_full = any(finding.status == "warning" for finding in of_views)
+        obstacle = obstacle_of(activity, first) or (FULL_CORE if is_full else "")
+        yield check_lag(inputs, given, obstacle, waiting=waiting, parcels=gather_topic(name))
         yield from (Finding("lag-seconds", "skipped", note) for note in notes)
     connectors = connector_rows(cluster, activity)
     yield from check_deleted([*inputs, *connectors])
@@ -93,6 +99,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
         yield from check_time(activity)
         yield from check_errors(activity, given, now_ms=time.time_ns() // 1_000_000)
         yield check_steps(activity, given)
+    yield from of_views
     if topology is not None:
         sinks = {connector.name for connector in topology.connectors if connector.kind == "sink"}
         names = sinks | inventory.left_connectors.keys()
@@ -215,9 +222,18 @@ def obstacle_of(activity: AppActivity, before: AppActivity) -> str:
     return next((finding.message for finding in check_waits(activity, before)), "")
 
 
-def check_lag(inputs: Sequence[Row], app: str, obstacle: str = "", *, waiting: int = 0) -> Finding:
-    """How long the oldest unread record has waited. `waiting`: see `waiting_count`."""
-    unread = plural(sum(row["lag"] for row in inputs), "record") + " unread"
+def check_lag(
+    inputs: Sequence[Row], app: str, obstacle: str = "", *, waiting: int = 0, parcels: str = ""
+) -> Finding:
+    """How long the oldest unread record has waited.
+
+    `waiting`: see `waiting_count`. `parcels`: the gather topic, whose lag does not count records.
+    """
+    lags = {row["topic"]: row["lag"] for row in inputs}
+    parcel_count = lags.pop(parcels, 0)
+    unread = plural(sum(lags.values()), "record") + " unread"
+    if parcel_count:
+        unread += f", and {plural(parcel_count, 'parcel')} of rows for the gathered views"
     if waiting:
         unread += f", and {waiting:,} waiting for calls"
     worst = max(inputs, key=lambda row: row["lag_seconds"] or 0, default=None)
@@ -225,7 +241,8 @@ def check_lag(inputs: Sequence[Row], app: str, obstacle: str = "", *, waiting: i
     if worst is None or not worst["lag_seconds"]:
         return Finding("lag", status, unread)
     waited = short_duration(worst["lag_seconds"])
-    message = f"{unread}; the oldest, in {worst['topic']}, has waited {waited}"
+    place = "a parcel" if worst["topic"] == parcels else f"in {worst['topic']}"
+    message = f"{unread}; the oldest, {place}, has waited {waited}"
     if worst["lag_seconds"] < LAG_S:
         return Finding("lag", status, message)
     if obstacle:
@@ -341,7 +358,9 @@ def check_steps(activity: AppActivity, app: str) -> Finding:
         return Finding(
             "steps", "skipped", f"the steps are not measured while {step.name} is paused"
         )
-    if not places and share >= FULL_SHARE:
+    if not places and share >= FULL_SHARE and step.name in gathered_steps(activity.graph):
+        hint = "it runs in the one task of the gathered views, so more workers do not speed it up"
+    elif not places and share >= FULL_SHARE:
         hint = (
             "if it waits for I/O, give it concurrency=; if it computes, add workers (--processes)"
         )

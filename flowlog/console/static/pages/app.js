@@ -18,6 +18,8 @@ const LETTERS_MS = 30_000; // Each request reads all letters.
 const TOTALS = "Totals count since the living workers started";
 
 const words = (name) => name.replaceAll("_", " ");
+const isViewsInput = (activity, name) => name === activity.graph.views_task?.topic;
+const stepName = (activity, name) => (isViewsInput(activity, name) ? "input of the gathered views" : name);
 
 function NoReport({ app }) {
   if (app.activity.problem) return html`<${Failure} error=${{ message: app.activity.problem }} />`;
@@ -37,7 +39,7 @@ function Busiest({ activity }) {
   if (!step) return html`<${Notice} tone="plain" icon="flame">No step takes much of the time.<//>`;
   const each = step.record_s && `, and ${format.duration(step.record_s)} for each record`;
   return html`<${Notice} tone=${step.busy_share >= 0.5 ? "warn" : "info"} icon="flame">
-    The busiest step is <strong class="busiest-step">${step.name}</strong>.
+    The busiest step is <strong class="busiest-step">${stepName(activity, step.name)}</strong>.
     ${" "}It takes ${format.percent(step.busy_share)} of the time${each}.
   <//>`;
 }
@@ -54,11 +56,12 @@ function Steps({ app, openLetters }) {
       ([name, count]) => count > 0 && name !== "processed" && !(openLetters && name === "dead_letters"),
     );
   const columns = [
-    { title: "Step", grow: true, cell: (step) => html`<b>${step.name}</b>` },
+    { title: "Step", grow: true, cell: (step) => html`<b>${stepName(activity, step.name)}</b>` },
     {
       title: "Kind",
       optional: true,
-      cell: (step) => html`<${Badge}>${kinds.get(step.name) ?? "read topic"}<//>`,
+      cell: (step) =>
+        html`<${Badge}>${kinds.get(step.name) ?? (isViewsInput(activity, step.name) ? "read parcels" : "read topic")}<//>`,
     },
     {
       title: "Left out",
@@ -101,9 +104,15 @@ const BOUND_COLUMNS = [
   { title: "Keeps", grow: true, cell: ([, bound]) => bound },
 ];
 
+function gathering({ is_gathered, why_not_gathered, flaw }) {
+  const plan = is_gathered ? "Gathered in one task." : `Not gathered: ${why_not_gathered}.`;
+  const reason = flaw === why_not_gathered ? "" : `: ${flaw}`;
+  return flaw ? `${plan} It may show rows that were never true${reason}.` : plan;
+}
+
 function View({ view }) {
   const bounds = Object.entries(view.bounds);
-  return html`<${Card} title=${`View ${view.name}`}>
+  return html`<${Card} title=${`View ${view.name}`} note=${view.is_gathered != null && gathering(view)}>
     <pre class="block">${view.plan}</pre>
     ${bounds.length > 0 && html`<${Table} columns=${BOUND_COLUMNS} rows=${bounds} />`}
   <//>`;
@@ -258,7 +267,8 @@ function App({ app, query }) {
     JSON.stringify([error.at_ms, error.step, error.topic, error.partition, error.offset]);
   return html`<${Stats} items=${[
     ["Input", format.rate(app.rate)],
-    ["Lag", format.count(app.lag)],
+    ["Lag", format.count(app.lag && app.lag - app.waiting_parcels)],
+    app.waiting_parcels != null && ["Parcels for views", format.count(app.waiting_parcels)],
     ...(app.waiting ? [["Waiting for calls", format.count(app.waiting)]] : []),
     ["Behind", html`<${Waited} of=${app} />`],
     ["Workers", format.count(app.worker_count)],

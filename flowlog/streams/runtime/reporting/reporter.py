@@ -37,7 +37,12 @@ from flowlog.streams.runtime.results.counters import TaskCounts
 from flowlog.streams.runtime.results.failures import REPORTED_CHARACTERS, excerpt
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.graph.names import (
+    HELD_SUFFIX,
+    INBOX,
+    name_and_version,
+    serves_gathering,
+)
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .graph import graph_of
@@ -126,7 +131,13 @@ def _steps(
             outcomes[name].update(
                 {outcome: count for outcome, count in asdict(step).items() if count}
             )
-    steps, busy_s = [step.name for step in graph.steps], times.busy_s.copy()
+    for name in [*filter(serves_gathering, outcomes)]:
+        del outcomes[name]
+    steps = [step.name for step in graph.steps]
+    busy_s, committed_s = (
+        _by_shown_step(graph, times.busy_s),
+        _by_shown_step(graph, times.committed_s),
+    )
     reports = []
     for name in dict.fromkeys([*topics, *steps, *outcomes, *busy_s]):
         record_count = outcomes[name].pop("records", 0)
@@ -134,9 +145,19 @@ def _steps(
             "processed": record_count if name in steps else topics.get(name, record_count),
             **outcomes[name],
         }
-        seconds = (by_step.get(name, 0.0) for by_step in (busy_s, times.call_s, times.committed_s))
+        seconds = (by_step.get(name, 0.0) for by_step in (busy_s, times.call_s, committed_s))
         reports.append(StepReport(name, step_outcomes, *seconds))
     return tuple(reports)
+
+
+def _by_shown_step(graph: Graph, seconds: dict[str, float]) -> dict[str, float]:
+    """The times, with that of held rows under their view, and that of the inbox under its topic."""
+    shown: dict[str, float] = {}
+    for step, step_s in seconds.copy().items():
+        task = graph.views_task
+        name = task.topic if task and step == INBOX else step.removesuffix(HELD_SUFFIX)
+        shown[name] = shown.get(name, 0.0) + step_s
+    return shown
 
 
 def _calls(session: Session) -> Iterator[CallsReport]:
