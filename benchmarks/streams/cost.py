@@ -5,7 +5,8 @@ Rates on a shared machine vary by more than most changes. So both workers run at
 one core, so whatever slows one slows the other. Time spent waiting does not show: for that, use
 `python -m benchmarks.streams --baseline FOLDER`. Needs Linux.
 
-With `--metrics` in place of the folder, it compares a worker with metrics and one without.
+With `--metrics` in place of the folder, it compares a worker with metrics and one without. With
+`--plans`, it compares the jobs as views with the same views under `partitioned=True`.
 """
 
 from __future__ import annotations
@@ -92,6 +93,9 @@ def _frameworks(options: argparse.Namespace) -> list[Framework]:
         flags += (f"--state-memory={options.state_memory}",)
     if options.baseline:
         return [Flowlog("flowlog", flags), Flowlog("baseline", flags, checkout=options.baseline)]
+    if options.plans:
+        flags += ("--views",)
+        return [Flowlog("flowlog", flags), Flowlog("partitioned", (*flags, "--partitioned"))]
     if options.metrics:
         return [Flowlog(f"flowlog {one}", (*flags, one)) for one in ("--metrics", "--no-counts")]
     worker = Flowlog("flowlog", flags)
@@ -104,6 +108,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     other = parser.add_mutually_exclusive_group()
     other.add_argument("baseline", type=Path, metavar="FOLDER", nargs="?")
     other.add_argument("--metrics", action="store_true")
+    other.add_argument("--plans", action="store_true")
     other.add_argument("--profile", type=Path, metavar="FILE", help="for the collapsed stacks")
     parser.add_argument("--events", default="500000", help="one count, or several with commas")
     parser.add_argument("--views", action="store_true", help="run the jobs as SQL views")

@@ -174,6 +174,14 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
     "flowlog-views-2": Flowlog(
         "flowlog, views, 2 processes", ("--views", "--classic"), process_count=2
     ),
+    "flowlog-views-partitioned": Flowlog(
+        "flowlog, partitioned views", ("--views", "--partitioned")
+    ),
+    "flowlog-views-partitioned-2": Flowlog(
+        "flowlog, partitioned views, 2 processes",
+        ("--views", "--partitioned", "--classic"),
+        process_count=2,
+    ),
     "flowlog-librdkafka": Flowlog("flowlog, librdkafka", ("--librdkafka",)),
     "flowlog-at-least-once": Flowlog("flowlog, at least once", ("--processing=at_least_once",)),
     "kafka-streams": Peer(

@@ -4,6 +4,8 @@ Both commit every 100 ms, exactly once, and have their default settings otherwis
 
     sessions    each bidder's sessions, behind a repartition topic
     tables3     3 tables of each auction (or tables30), without a repartition topic
+    joins       an SQL view that joins bids, auctions and sellers, and groups them (or joins5: five
+                such views). It runs only on flowlog, and its last answers are checked.
 
 Each run warms up, measures under a steady rate, and then measures without input. A JVM also gets a
 burst first, and the time of its compiler threads is not counted.
@@ -17,13 +19,15 @@ import random
 import signal
 import sys
 import time
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
-from itertools import pairwise, product
+from itertools import filterfalse, pairwise, product
+from operator import itemgetter
 from pathlib import Path
 from statistics import quantiles
-from typing import Final
+from typing import Any, Final
 from uuid import uuid4
 
 import confluent_kafka as ck
@@ -33,23 +37,26 @@ from benchmarks import report
 from benchmarks.servers import KAFKA_PORT, FlowlogServer, KafkaServer, cpu_seconds, resident_mb
 from benchmarks.streams.frameworks import FRAMEWORKS, Flowlog, Framework, Peer, close_peers
 from benchmarks.streams.program import Program
-from benchmarks.streams.programs.model import Bid
-from benchmarks.streams.topics import create_input, delete_topics
+from benchmarks.streams.programs.model import Auction, Bid, Customer
+from benchmarks.streams.topics import create_input, delete_topics, publish
 from benchmarks.streams.usage import compiler_cpu_s
 from flowlog.base.ports import free_port
 from flowlog.client.admin.log_dirs import describe_log_dirs
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
+from flowlog.streams.control.resources.inventory import kind_of
 from flowlog.streams.transports.direct.transport import admin_of
 
 KEY_COUNT: Final = 2_000
+SELLER_COUNT: Final = 200
+NATION_COUNT: Final = 25
 BURST_EVENTS: Final = 50_000
 SETTLE_S: Final = 13.0
 """After the last event, a worker needs this long to become idle."""
 _DEADLINE_S: Final = 180.0
 _HEAD: Final = (
     *("job", "partitions", "", "CPU, %", "idle, %", "broker, %", "kB/s written", "records/s"),
-    *("MB", "descriptors", "p50, ms", "p99, ms", "longest pause, ms"),
+    *("MB", "descriptors", "p50, ms", "p99, ms", "longest pause, ms", "internal partitions"),
 )
 
 
@@ -76,6 +83,8 @@ class Traffic:
         self._answered_ms = self._sent_ms = 0
         self.latencies_ms: list[float] = []
         self.answered_s: list[float] = []
+        self._bid_counts, self._last_ms = Counter[int](), dict[int, int]()
+        self._answers: dict[bytes, Any] = {}
 
     def send(self, count: int) -> None:
         for _ in range(count):
@@ -83,6 +92,8 @@ class Traffic:
             now_ms = self._sent_ms = int(time.time() * 1000)
             bid = Bid(auction, bidder, 100, "Apple", "u" * 58, now_ms, "x" * 70)
             self._producer.produce(self._source, orjson.dumps(bid), str(auction), timestamp=now_ms)
+            self._bid_counts[auction] += 1
+            self._last_ms[auction] = now_ms
 
     def run(self, rate: int, seconds: float) -> None:
         """Forget the earlier answers, and send at a steady rate."""
@@ -99,11 +110,26 @@ class Traffic:
             pass
         return self._answered_ms >= self._sent_ms
 
+    def has_right_joins(self) -> bool:
+        """Whether the last answers of the job `joins` are those of all bids."""
+        right = [
+            {
+                "auction": auction,
+                "nation": auction % SELLER_COUNT % NATION_COUNT,
+                "bids": count,
+                "last": self._last_ms[auction],
+            }
+            for auction, count in sorted(self._bid_counts.items())
+        ]
+        self.has_all_answers()
+        return sorted(filter(None, self._answers.values()), key=itemgetter("auction")) == right
+
     def _read(self) -> bool:
         messages = self._consumer.consume(10_000, 0.005)
-        for message in messages:
-            if not message.error() and message.value():  # A session that grows may be deleted.
-                sent_ms = orjson.loads(message.value())["last"]
+        for message in filterfalse(ck.Message.error, messages):
+            answer = self._answers[message.key()] = orjson.loads(message.value() or b"null")
+            if answer:  # A session that grows may be deleted.
+                sent_ms = answer["last"]
                 self._answered_ms = max(self._answered_ms, sent_ms)
                 self.latencies_ms.append(time.time() * 1000 - sent_ms)
                 self.answered_s.append(time.monotonic())
@@ -129,6 +155,8 @@ class LiveRun:
         create_input(bootstrap, *topics, partition_count=partition_count)
         with ExitStack() as stack:
             stack.callback(delete_topics, bootstrap, self._name)
+            if has_joins := job.startswith("joins"):
+                self._fill_tables(partition_count)
             traffic = stack.enter_context(closing(Traffic(bootstrap, *topics, partition_count)))
             running = self._framework.running(f"live-{job}", bootstrap, *topics, self._name)
             [program] = stack.enter_context(running)
@@ -145,6 +173,9 @@ class LiveRun:
             descriptor_count = len(os.listdir(f"/proc/{program.pid}/fd"))
             memory_mb = resident_mb(program.pid) or 0.0
             program.wait_until(traffic.has_all_answers, "keep up", _DEADLINE_S)
+            if has_joins:
+                program.wait_until(traffic.has_right_joins, "give the right answers", _DEADLINE_S)
+            internal_count = self._internal_partition_count()
             idle_share = self._idle_share(program, traffic, options.idle)
         seconds = after.at_s - before.at_s
         figures = (
@@ -155,7 +186,26 @@ class LiveRun:
             (after.records - before.records) / seconds,
             *(memory_mb, descriptor_count, cuts[49], cuts[98], pause_s * 1000),
         )
-        return [report.number(figure) for figure in figures]
+        return [report.number(figure) for figure in figures] + [str(internal_count)]
+
+    def _fill_tables(self, partition_count: int) -> None:
+        """Write the auctions and their sellers."""
+        auctions = (
+            Auction(number, "item", "d" * 60, 1, 2, 0, 0, number % SELLER_COUNT, 0)
+            for number in range(KEY_COUNT)
+        )
+        sellers = (Customer(n, n % NATION_COUNT, "name", "c" * 60) for n in range(SELLER_COUNT))
+        now_ms = int(time.time() * 1000)
+        for name, rows in ("auctions", auctions), ("sellers", sellers):
+            topic = f"{self._source}-{name}"
+            create_input(self._bootstrap, topic, partition_count=partition_count)
+            records = ((b"%d" % row.id, orjson.dumps(row), now_ms) for row in rows)
+            publish(self._bootstrap, topic, records)
+
+    def _internal_partition_count(self) -> int:
+        """Of its changelogs and repartition topics."""
+        counts = admin_of(self._cluster).partition_counts()
+        return sum(count for topic, count in counts.items() if kind_of(self._name, topic))
 
     def _idle_share(self, program: Program, traffic: Traffic, seconds: float) -> float:
         if not seconds:

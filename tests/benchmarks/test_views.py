@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 import flowlog as fl
-from benchmarks.streams import view_growth
+from benchmarks.streams import live, view_growth
 from benchmarks.streams.programs.flowlog_views import VIEWS, build
 from benchmarks.streams.view_growth import Run
 
@@ -14,6 +14,12 @@ from benchmarks.streams.view_growth import Run
 def test_a_job_as_a_view_writes_its_answers(job: str) -> None:
     topics = build(job, "bids-1", "answers", fl.App("app")).topology().external_topics
     assert "answers" in {topic.name for topic in topics}
+
+
+@pytest.mark.thorough
+def test_the_live_view_with_two_joins_gives_the_right_answers(capsys) -> None:
+    assert live.main(["--jobs=joins", "--partitions=2", "--frameworks=flowlog", "--quick"]) == 0
+    assert "internal partitions" in capsys.readouterr().out
 
 
 def test_the_growing_view_keeps_its_orders() -> None:

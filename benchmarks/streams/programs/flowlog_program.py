@@ -41,6 +41,7 @@ def main() -> None:
     parser.add_argument("--no-counts", action="store_true", help="do not even count records")
     parser.add_argument("--classic", action="store_true", help="use the classic group protocol")
     parser.add_argument("--views", action="store_true", help="run the job as an SQL view")
+    parser.add_argument("--partitioned", action="store_true", help="do not gather that view")
     parser.add_argument("--state-memory")
     parser.add_argument("arguments", nargs=6)
     options = parser.parse_args()
@@ -56,8 +57,13 @@ def main() -> None:
     restore_log.setLevel(logging.INFO)
     restore_log.addHandler(RestoreTime())
     _report_first_records()
-    build = flowlog_views.build if options.views or job == "revenue" else flowlog_jobs.build
-    build(job, source, target, fl.App(name, processing=options.processing)).run(
+    app = fl.App(name, processing=options.processing)
+    if options.views or job.startswith(("revenue", flowlog_views.LIVE_JOINS)):
+        plan = {"partitioned": True} if options.partitioned else {}  # An older checkout lacks it.
+        flowlog_views.build(job, source, target, app, **plan)
+    else:
+        flowlog_jobs.build(job, source, target, app)
+    app.run(
         bootstrap,
         state_dir=folder,
         http="127.0.0.1:0" if options.metrics else None,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 import flowlog as fl
 from benchmarks.streams.programs.flowlog_jobs import GRACE
@@ -77,8 +77,26 @@ VIEWS: Final = {
 }
 
 
-def build(job: str, source: str, target: str, app: fl.App) -> fl.App:
-    """Add a job to an app, and return the app."""
+LIVE_JOINS: Final = "live-joins"
+"""With a number after it, the job has so many such views."""
+_TWO_JOINS: Final = """
+    select auction, nation, count(*) as bids, max(b.date_time) as last
+    from "{source}" b join "{source}-auctions" a on auction = a.id
+        join "{source}-sellers" s on seller = s.id
+    where price > {number} group by all"""
+
+
+def build(job: str, source: str, target: str, app: fl.App, **options: Any) -> fl.App:
+    """Add a job to an app, and return the app. The `options` are for its views."""
+    if job.startswith(LIVE_JOINS):
+        app.topic(source, value=Bid)
+        app.table(f"{source}-auctions", value=Auction)
+        app.table(f"{source}-sellers", value=Customer)
+        for number in range(int(job.removeprefix(LIVE_JOINS) or 1)):
+            sql = _TWO_JOINS.format(source=source, number=number)
+            last = app.view(f"joins{number}", sql, keep_streams=True, **options)
+        last.to(target)
+        return app
     view = VIEWS[job]
     names = {name: f"{source}-{name}" for name in ("auctions", "orders", "customers")}
     names |= {"bids": source, "items": source}
@@ -89,5 +107,5 @@ def build(job: str, source: str, target: str, app: fl.App) -> fl.App:
         if f"{{{name}}}" in view.sql:
             app.table(names[name], value=kind)
     sql = view.sql.format_map({name: f'"{topic}"' for name, topic in names.items()})
-    app.view(job, sql, grace=view.grace, emit=view.emit).to(target)
+    app.view(job, sql, grace=view.grace, emit=view.emit, **options).to(target)
     return app
