@@ -18,8 +18,10 @@ from flowlog.streams.operators.gathering.parcels import (
     unpack_part,
     unpack_rows,
 )
+from flowlog.streams.runtime.jobs import scheduler
 from flowlog.streams.runtime.results import parcel_writer
 from flowlog.streams.runtime.results.parcel_writer import ParcelWriter
+from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.views_task import ViewsTask
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.testing.workers import Faults, WorkerSimulation
@@ -339,3 +341,50 @@ def test_without_transactions_each_part_is_a_parcel(monkeypatch):
         assert len(parts) >= 20
         assert all(part.is_last for part in parts)
         assert last_total(simulation) == 20
+
+
+# At full size
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [30_000, 200_000])
+def test_jobs_publish_only_true_totals_in_bounded_commits_when_a_change_meets_many_rows(
+    count, monkeypatch
+):
+    monkeypatch.setattr(scheduler, "WORK_S", 0)  # The test's clock would never end a job's turn.
+    sizes, flush = [], Pipeline._add_flushed
+
+    def measuring(pipeline, name, flushed, *arguments):
+        if name.startswith("paid"):
+            sizes.append(len(flushed.changes))
+        flush(pipeline, name, flushed, *arguments)
+
+    app, _ = with_rates()
+    with app.test(partitions=2) as t:
+        t.send("rates", Rate(1), key="1")
+        with t.backlog():
+            for number in range(count):
+                t.send("orders", Order("ada", 1), key=f"o{number}")
+        assert totals_of(t)[-1] == count
+        monkeypatch.setattr(Pipeline, "_add_flushed", measuring)
+        t.send("rates", Rate(2), key="1")
+        assert totals_of(t) == [2 * count]
+
+        app, _ = with_rates()
+        app.view("most", "select count(*) as n from paid where paid > 1", backfill=True).to(
+            "most-out"
+        )
+        t.deploy(app)
+        assert [record.value["n"] for record in t.read("most-out")] == [count]
+
+        t.forget("1", tables=["rates"])
+        assert totals_of(t) == [None]
+        assert [record.value["n"] for record in t.read("most-out")] == [0]
+        assert 0 < max(sizes) <= 25_000
+
+        t.send("rates", Rate(3), key="1")
+        assert totals_of(t) == [3 * count]
+        app, total = with_rates(version=2)
+        t.deploy(app)
+        assert set(totals_of(t)) <= {3 * count}
+        assert rows(total) == [(3 * count,)]
