@@ -89,8 +89,7 @@ class _Version:
 
     def _is_gathered(self, view: str, plan: ViewPlan) -> bool | None:
         app, counts = self._app, self._counts
-        changelogs = [counts.get(changelog_topic(app, store), 0) for store in plan.stores]
-        is_partitioned = max(changelogs, default=0) > 1 or any(
+        is_partitioned = counts.get(changelog_topic(app, view), 0) > 1 or any(
             repartition_topic(app, hop.name) in counts for hop in plan.hops
         )
         if changelog_topic(app, view + HELD_SUFFIX) in counts:
@@ -98,7 +97,7 @@ class _Version:
             return not is_partitioned or self._last_inputs.get(view) == gather_topic(app)
         if is_partitioned:
             return False
-        if not any(changelogs):
+        if not any(changelog_topic(app, store) in counts for store in plan.stores):
             return None
         return view not in plan.stores and gather_topic(app) in counts  # A stream holds no rows.
 
