@@ -525,6 +525,5 @@ def test_gathered_views_are_healthy_until_they_outgrow_their_core(
         assert "flowlog-views" not in finding.message
         assert "add workers" not in (finding.hint or "")
     for text in texts:  # Only topics have such names.
-        names = [line.split()[0] for line in text.splitlines() if "flowlog-" in line]
-        assert all(first.startswith((name, "127.")) for first in names), text
+        assert all(word.startswith(name) for word in text.split() if "flowlog-" in word), text
     assert "Its numbers count parcels" in texts[0]

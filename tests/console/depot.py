@@ -1,4 +1,4 @@
-"""An app with a source, a sink of a stream, and sinks of a table and a view."""
+"""An app with a source, a sink of a stream, and sinks of a table, a gathered view and a partitioned one."""
 
 import os
 
@@ -33,5 +33,7 @@ per_city.to(fl.io.sql(f"sqlite:///{FOLDER}/cities.db", table="cities", key="city
 counts = "select city, count(*) as size from parcels group by all"
 cities = f"select size, count(*) as cities from ({counts}) group by all"
 sizes = app.view("sizes", cities)
-app.view("spread", cities, partitioned=True)
+app.view("spread", cities, partitioned=True).to(
+    fl.io.sql(f"sqlite:///{FOLDER}/spread.db", table="spread")
+)
 sizes.to(fl.io.sql(f"sqlite:///{FOLDER}/sizes.db", table="sizes"))

@@ -179,14 +179,14 @@ def test_a_share_group_shows_its_members_and_lag_and_is_deleted(tab, cluster):
 def test_connectors_are_joined_to_the_graph_and_names_stay_on_one_line(tab, url):
     with httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http:
         app = Api(http).get_when(
-            lambda app: len(app["activity"]["connectors"]) == 4, "app", name="depot"
+            lambda app: len(app["activity"]["connectors"]) == 5, "app", name="depot"
         )
     edges = app["activity"]["graph"]["edges"]
     sources, targets = ({edge[end] for edge in edges} for end in ("source", "target"))
     assert sources - targets == {"source:parcels"}
-    assert [name.partition(":")[0] for name in targets - sources] == ["sink"] * 3
+    assert [name.partition(":")[0] for name in targets - sources] == ["sink"] * 4
     tab.open("apps/depot")
-    expect(tab.page.locator(".node.connector")).to_have_count(4)
+    expect(tab.page.locator(".node.connector")).to_have_count(5)
     tab.shows("parcels", within=".node.source")
     tab.open("apps/depot?tab=tasks")
     name = tab.page.locator("td .name", has_text="-repartition").first
