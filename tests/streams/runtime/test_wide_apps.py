@@ -111,13 +111,15 @@ def test_a_wide_app_goes_on_from_its_compressed_commits():
 @pytest.mark.slow
 def test_200_gathered_views_run_on_kafkas_default_settings(kafka, tmp_path):
     (app, _), first, *_, last = wide_app(200), *view_names(200)
-    for total in 20, 1_000:
+
+    def totals():
+        return [[row["total"] for row in worker.table(view).values()] for view in (first, last)]
+
+    for total, wanted in (20, [[20], []]), (1_000, [[1_020], [1_000]]):  # The second one restores.
         with RunningWorker(app, kafka.bootstrap, tmp_path / str(total)) as worker:
             with producing(kafka.bootstrap) as producer:
                 producer.produce("customers", encode(Customer("a", "eu")), "a")
                 producer.produce("orders", encode(Order("a", total)), str(total))
-            wanted = {"eu": {"region": "eu", "total": total + 20 * (total > 20)}}
-            worker.wait_until(lambda wanted=wanted: worker.table(first) == wanted, "computed")
-            assert len(worker.table(last)) == (total > 200)
+            worker.wait_until(lambda wanted=wanted: totals() == wanted, "computed")
     commits = committed_entries(Cluster(ClientSettings(kafka.bootstrap)), "analytics")
     assert max(len(commit.metadata) for commit in commits) < KAFKA_LIMIT - 1_000
