@@ -18,7 +18,7 @@ from flowlog.streams.operators.gathering.parcels import (
     unpack_part,
     unpack_rows,
 )
-from flowlog.streams.runtime.jobs import scheduler
+from flowlog.streams.runtime.jobs.due_results import DueResultsJob
 from flowlog.streams.runtime.results import parcel_writer
 from flowlog.streams.runtime.results.parcel_writer import ParcelWriter
 from flowlog.streams.runtime.steps.pipeline import Pipeline
@@ -351,7 +351,8 @@ def test_without_transactions_each_part_is_a_parcel(monkeypatch):
 def test_jobs_publish_only_true_totals_in_bounded_commits_when_a_change_meets_many_rows(
     count, monkeypatch
 ):
-    monkeypatch.setattr(scheduler, "WORK_S", 0)  # The test's clock would never end a job's turn.
+    step = DueResultsJob.step  # The test's clock would never end its turn.
+    monkeypatch.setattr(DueResultsJob, "step", lambda job, share, _: step(job, share, lambda: True))
     sizes, flush = [], Pipeline._add_flushed
 
     def measuring(pipeline, name, flushed, *arguments):

@@ -250,3 +250,24 @@ def test_a_repartitioning_leaves_the_views_task_alone():
         counts = t._worker.cluster.partition_counts()
         assert (counts["shop-orders-changelog"], counts["shop-revenue-changelog"]) == (4, 1)
         move_ada(t, revenue, "no")
+
+
+def test_a_wall_clock_timer_behind_a_view_fires():
+    app = shop()
+
+    @app.stream(app.view("totals", TOTALS), to="reminders")
+    def remind(row: dict, state: fl.State[int], ctx: fl.Ctx) -> int | None:
+        state.value = row["total"]
+        ctx.timer("later", after="1m")
+
+    @remind.on_timer("later", wall_clock=True)
+    def later(state: fl.State[int]) -> int:
+        return state.value
+
+    with app.test() as t:
+        t.advance("1h")
+        t.send("orders", Order("ada", 7), key="o1")
+        t.advance("59s")
+        assert t.read("reminders") == []
+        t.advance("2s")
+        assert [record.value for record in t.read("reminders")] == [7]

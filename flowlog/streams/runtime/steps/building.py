@@ -59,7 +59,6 @@ class OperatorStages:
             partition=pipeline.id.partition,
             cache_entries=around.memory.rows(USUAL_ROW_BYTES),
             pulse=around.pulse,
-            wall_clock=pipeline.views.now_ms if pipeline.views else around.wall_clock,
             topic_ids=around.topic_ids,
             expects_records=expects_records,
             may_split_causes=lambda: not pipeline.numbers_ids,
@@ -99,8 +98,9 @@ class OperatorStages:
 
     def context_of(self, node: OperatorNode) -> StepContext:
         """What the step needs from the task."""
-        pipeline = self._pipeline
+        pipeline, views = self._pipeline, self._pipeline.views
         return self._context(
+            wall_clock=views.now_ms if views and node.time.shows_present else pipeline.wall_clock,
             stores=pipeline.stores_for(node),
             now_ms=delayed_ms(pipeline.time_of(node), self._delays_ms[node]),
             goes_on=(node.on_error or pipeline.writer.failures.default) != STOP,

@@ -86,7 +86,7 @@ class Pipeline:
         self._around, topology, runner = around, around.topology, around.pool
         self.sub_topology = sub_topology
         self.id = TaskId(sub_topology.number, partition)
-        self.stores = stores
+        self.stores, self.wall_clock = stores, around.wall_clock
         self.stream_time_ms = stream_time_ms
         """Records advance it. The task may too."""
         self._held_times, self._end_times = held_times, end_times
@@ -160,7 +160,6 @@ class Pipeline:
         self.takes_columns = False
         self.may_use_blocks = False
         """Whether it may write blocks to repartition topics; see `BLOCK_FORMAT`."""
-        self.wall_clock = around.wall_clock
         self._in_order: list[TaskStage] = list(self._stages.values())
         queues = [
             stage if isinstance(stage, AsyncStage) else stage.calls

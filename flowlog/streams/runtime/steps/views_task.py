@@ -135,7 +135,7 @@ class ViewsTask:
     # The clock
 
     def now_ms(self) -> int:
-        """The one reading of the wall clock that all steps go by."""
+        """The one reading of the wall clock that all views go by."""
         return self._now_ms
 
     def maybe_read_clock(self) -> None:
