@@ -18,6 +18,7 @@ from flowlog.base.background import in_background
 from flowlog.client.errors import NOT_ALLOWED, ClientError, is_transient
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.logs.control_log import LOOK_S, ControlLog
+from flowlog.streams.control.logs.stored_views import with_view_plans
 from flowlog.streams.errors import StateError
 from flowlog.streams.stored.versions import Versions, role_of
 from flowlog.streams.topology.graph.names import definition_topic, name_and_version
@@ -58,7 +59,7 @@ class FeedGuard:
             return
         positions = self._connection.admin.positions(topology.app)
         known = {definition.id: definition for definition in self._definitions.read().entries}
-        sources = topology.source_topics()
+        sources = with_view_plans(self._connection.admin, topology).source_topics()
         for last in (position for (topic, _), position in positions.items() if topic in sources):
             used = last.definition
             stores = (known.get(used, Definition()) if isinstance(used, str) else used).stores
