@@ -246,6 +246,20 @@ def test_a_rebuild_gathers_them_and_a_rollback_finds_them_partitioned(release, w
         books.go_on(old)
 
 
+def test_a_held_version_with_gathered_views_has_the_same_rows(books):
+    with books.worker(SIXTH) as old:
+        wait_for_tasks(old)
+        books.go_on(old)
+        books.go_on(old)
+        books.env["BOOKS_VERSION"] = "2"
+        books.run("app", "rebuild", PROGRAM, "--hold", "--yes")
+        tables = {row.pop("table"): row for row in books.run("app", "diff", PROGRAM)["tables"]}
+        assert tables.keys() >= VIEWS
+        assert not any(any(tables[view].values()) for view in VIEWS), tables
+        with books.switched(old, "promote", 2):
+            assert books.gathered() == VIEWS
+
+
 @pytest.mark.parametrize("name", variants(PROGRAM, "books"), ids=["code", "name"])
 @pytest.mark.parametrize("release", since(FIFTH))
 def test_a_reset_gathers_them(release, name, books):
