@@ -249,6 +249,11 @@ def run_seed(
             for view in app.topology().describe()["views"] if show else ():
                 print(run.queries[view["name"]], view["plan"], sep="\n")
             run.run(app)
+        except duckdb.ParserException as error:
+            if "not allowed in window definitions" not in str(error):
+                raise
+            redrawn["refused by DuckDB"] += 1
+            continue
         except Exception as error:
             error.add_note(f"seed {seed}: {run.queries}")
             raise

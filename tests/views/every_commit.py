@@ -4,8 +4,8 @@ python -m tests.views.every_commit --seeds 2000
 python -m tests.views.every_commit --first 17 --seeds 1 --show      # one seed, with its plans
 
 Each task adds a *probe* to each of its commits, with its offsets and the rows of views that it publishes.
-The committed probes give the order in which the input was taken. A view's table must always equal DuckDB's
-answer for the input up to an earlier probe, and never go back to an earlier one.
+The committed probes and their parcels give the order in which the input was taken. A view's table must always
+equal DuckDB's answer for the input up to an earlier probe, and never go back to an earlier one.
 
 Most seeds make parts, steps and commits tiny, so that changes are cut into many commits. In some, the last
 view is added with a backfill while the app runs.
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import pickle
 import sys
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from datetime import timedelta
@@ -24,8 +24,10 @@ from unittest.mock import patch
 
 import flowlog as fl
 from flowlog.streams.api.table import Table
+from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.gathering import inbox
+from flowlog.streams.operators.gathering.parcels import unpack_part
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.jobs import due_results, scheduler
 from flowlog.streams.runtime.results import parcel_writer
@@ -37,7 +39,7 @@ from . import against_duckdb
 from .random_queries import TABLES
 from .random_values import START, Row
 
-PROBES = "probes"
+PROBES, GATHER_TOPIC = "probes", "app-flowlog-views-repartition"
 OFF_THE_HOUR = timedelta(minutes=10)
 """The queries compare the clock with whole hours, and a simulation takes less than this."""
 
@@ -50,6 +52,7 @@ class FalseAnswerError(AssertionError):
 class Probe:
     """What one commit of one task has read and published.
 
+    writer: the key of its parcel; None if it has sent none.
     rows: by view, each changed key with its row, or None.
     mixed: the views whose scans have to wait after this commit.
     """
@@ -59,6 +62,7 @@ class Probe:
     now_ms: int
     rows: dict[str, list[tuple[bytes, tuple | None]]]
     mixed: set[str]
+    writer: bytes | None
 
 
 def flush_with_probe(views):
@@ -77,7 +81,10 @@ def flush_with_probe(views):
         }
         held = task.pipeline.views._views if task.pipeline.views else {}
         mixed = {name for name, view in held.items() if view.held.hold > 1}
-        probe = Probe(task.partition, dict(task.next_offsets), task.wall_clock(), rows, mixed)
+        writer = task.outputs.parcels._key if task.outputs.parcel_row_count() else None
+        probe = Probe(
+            task.partition, dict(task.next_offsets), task.wall_clock(), rows, mixed, writer
+        )
         task.outputs.add_to(PROBES, 0, [(b"", pickle.dumps(probe), 1)])
         return True
 
@@ -126,6 +133,9 @@ class BusyRun(against_duckdb.Run):
         clock = VirtualClock(int((START + OFF_THE_HOUR).timestamp() * 1000))
         with ExitStack() as stack:
             stack.enter_context(patch.object(Task, "flush", flush_with_probe(tables)))
+            stack.enter_context(
+                patch.object(AppTopics, "maybe_trim")
+            )  # The parcels are read later.
             for owner, name, value in self._small_sizes():
                 stack.enter_context(patch.object(owner, name, value))
             simulation = WorkerSimulation(
@@ -185,12 +195,25 @@ class BusyRun(against_duckdb.Run):
         simulation.settle(1)
 
 
+def probes_of(cluster) -> list[Probe]:
+    """The committed probes. Those with parcels are in the order of these, because two commits may overlap."""
+    probes = [pickle.loads(message.value()) for message in cluster.read(PROBES)]
+    parts = cluster.read(GATHER_TOPIC) if GATHER_TOPIC in cluster.topics else []
+    writers = deque(x.key() for x in parts if x.key() and unpack_part(x.value()).is_last)
+    ordered = []
+    while probes:
+        next_writer = writers.popleft() if probes[0].writer else None
+        place = next(at for at, probe in enumerate(probes) if probe.writer == next_writer)
+        ordered.append(probes.pop(place))
+    return ordered
+
+
 class History:
     """The committed probes of a run, and DuckDB's answers for the input that they have passed."""
 
     def __init__(self, run: BusyRun, cluster) -> None:
         self._run, self._cluster = run, cluster
-        self._probes = [pickle.loads(message.value()) for message in cluster.read(PROBES)]
+        self._probes = probes_of(cluster)
         self._times = sorted({past.now for past in run.rounds})
         decode = run.views["v1"]._app.topics[run.read[0]].value_serde.decode
         left = defaultdict(list)
