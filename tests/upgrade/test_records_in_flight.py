@@ -19,6 +19,7 @@ from flowlog.client.offsets import OffsetRange
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.streams.formats import LAYOUT_FORMAT
+from flowlog.streams.topology.compile import with_stored_views
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing
 from tests.upgrade.releases import FIFTH, TREE, broker, since, variants, worker
@@ -35,8 +36,9 @@ def program():
 
 
 def repartition_topics():
-    """Lists of topics. Only the earlier lists lead to the topics of a later one."""
-    parts, levels = program()["app"].topology().sub_topologies, []
+    """Lists of a release's topics. Only the earlier lists lead to the topics of a later one."""
+    topology, levels = program()["app"].topology(), []
+    parts = with_stored_views(topology, dict.fromkeys(topology.view_plans, False)).sub_topologies
     topics = {topic for part in parts for topic in part.topics} - set(INPUTS)
     while topics:
         later = {x.topic.name for part in parts if topics & set(part.topics) for x in part.writes}

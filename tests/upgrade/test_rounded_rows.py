@@ -11,6 +11,8 @@ from tests.upgrade.releases import SIXTH, TREE, WAIT_S, broker, worker
 
 PROGRAM = Path(__file__).parent / "stored" / "sale.py"
 ADDED = {"SALE_ADDS_VIEW": "1"}
+PARTITIONED = {"SALE_PARTITIONED": "1"}
+"""The release would refuse a gathered view whatever its rounding."""
 
 
 def set_prices(bootstrap, **prices):
@@ -39,7 +41,7 @@ def test_stored_views_keep_their_rounding(tmp_path):
             wait_for_rows(old, "halves", [(29.42, 2)])
             wait_for_rows(old, "total", [(58.84, 29.42)])
             old.stop()
-        with worker(TREE, PROGRAM, bootstrap, folder, ADDED) as new:
+        with worker(TREE, PROGRAM, bootstrap, folder, ADDED | PARTITIONED) as new:
             wait_for_rows(new, "added", [(29.41, 2)])
             set_prices(bootstrap, tea=2, jam=2)
             wait_for_rows(new, "halves", [(1, 2)])
