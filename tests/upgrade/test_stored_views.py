@@ -186,6 +186,7 @@ def test_they_go_on_with_their_records_in_flight_and_their_local_state(release, 
             old.wait_until(books.in_flight, held)
         old.stop()
     topics = books.admin.partition_counts()
+    topics["books-balances-join-1-unreported-changelog"] = 2  # 0.3.0 has no store for failed rows.
     with books.worker(TREE) as new:
         books.check(new)
         books.go_on(new)
@@ -193,6 +194,10 @@ def test_they_go_on_with_their_records_in_flight_and_their_local_state(release, 
         assert "WARNING" not in new.log
         assert books.admin.partition_counts() == topics
         assert books.flaws() == dict.fromkeys(("balances", "total", "regions"), STORED)
+        line = "app", "plan", PROGRAM, "-b", books.bootstrap
+        text = flowlog(TREE, *line, env=os.environ | books.env)
+        assert f"note: view total may show rows that were never true: {STORED}\n  hint: to" in text
+        assert text.count("  try: flowlog app rebuild") == 1
         books.check_new_client()
         stores = books.run("state", "stores", "--http", new.http)
         assert {store["name"]: store["partition_count"] for store in stores} == dict.fromkeys(

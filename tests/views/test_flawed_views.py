@@ -47,6 +47,7 @@ def chain(version=1, **options):
     return app, app.view("most", MOST)
 
 
+@pytest.mark.thorough
 def test_a_partitioned_view_gets_the_promise_in_two_steps():
     app, _ = chain(partitioned=True)
     with app.test(partitions=2) as t:
