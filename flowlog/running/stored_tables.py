@@ -183,6 +183,7 @@ class _StoredApp:
         if ids_differ(store.position().changelog_id, topic_id):
             store = MemoryStore()
         is_current = self._has_last_commit(store.position(), changelog)
+        is_current &= not store.position().is_mixed
         if record.has_shown_rows and store.position() != StorePosition():
             mark = read_mark(store)
             is_current &= mark is not None and mark.position == store.position()

@@ -86,6 +86,10 @@ class IndexBuildingError(NotHereError):
     """A partition is here, but the index that a query needs is not complete."""
 
 
+class MixedAnswersError(NotHereError):
+    """A view's table is here, but its task has started during a large change, so scans wait for its end."""
+
+
 class RecordTooLargeError(FlowlogError):
     """A record is too large for its topic."""
 

@@ -344,7 +344,8 @@ def _pages(
         yield answer
         if not answer.get("next"):
             return
-        if path.startswith("/v1/indexes/") and PAGES_DIFFER not in noted:
+        has_snapshot = str(answer["next"]).count(".") == 2  # As the cursor of a gathered view has.
+        if path.startswith("/v1/indexes/") and not has_snapshot and PAGES_DIFFER not in noted:
             noted.add(PAGES_DIFFER)
             chosen.note(f"warning: {PAGES_DIFFER}")
         query["after"] = answer["next"]

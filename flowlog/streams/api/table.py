@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar, overload
 
+from msgspec.structs import replace
+
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration
 from flowlog.streams.errors import TopologyError
@@ -277,7 +279,8 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
     ) -> list[V | None]:
         """The value of each key, or None, in the order of the keys. Options and errors are as in `get`.
 
-        The keys of one worker travel together. Their values may be of different commits.
+        The keys of one worker travel together. Their values may be of different commits, except that up
+        to 1,000 keys of a gathered view are read like a scan.
         """
         reader = self._reader()
         wanted = listed_keys(keys)
@@ -305,7 +308,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
         """Keys and values from all workers, in the order of the keys' bytes: for `async for`.
 
         Rows are fetched lazily, so the table may be larger than memory. Each row reflects the last
-        commit before it was fetched.
+        commit before it was fetched. All rows of a gathered view are of one answer.
 
         Args:
             prefix: only keys whose bytes start with this.
@@ -314,7 +317,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
             stale_ok, wait: as for `get`; `wait` applies to each unavailable partition.
         """
         reader = self._reader()
-        query = reader.range_query(prefix, from_key, to_key)
+        query = replace(reader.range_query(prefix, from_key, to_key), wanted_rows=limit)
         rows = reader.queries.scan(query, read_options(wait, stale_ok))
         return Scan(reader, rows, reader.item, limit)
 

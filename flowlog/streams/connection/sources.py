@@ -22,7 +22,7 @@ from flowlog.streams.queries.query import window_of
 from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.records import Windowed
 from flowlog.streams.state.entry import pack_value
-from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, STALE_AFTER_MS
+from flowlog.streams.stored.changelog import INPUTS_KEY, MIXED_HEADER, SPLIT_HEADER, STALE_AFTER_MS
 from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.windows.keys import split_span_store_key, split_store_key
@@ -99,7 +99,7 @@ class Change(NamedTuple):
 class TableChanges:
     """Turns a changelog's records into the changes that `Table.changes` yields.
 
-    With a snapshot, the first chunk has all rows and no deletes.
+    With a snapshot, the first chunk has all rows and no deletes. Those of a gathered view are one answer.
     """
 
     behind_max_ms: float = STALE_AFTER_MS
@@ -134,6 +134,8 @@ class TableChanges:
         self._rows: dict[tuple[int, bytes | None], ReceivedRecord] | None = {} if snapshot else None
         self._ends: Offsets = {}
         self._read: Offsets = {}
+        self._is_mixed = False
+        """Whether the snapshot's rows so far lie between two answers of a view."""
         self._repeats = Repeats(self.topic, lambda parts: connection.offsets(parts, "now"))
 
     def start(self, connection: Connection) -> Start:
@@ -170,7 +172,9 @@ class TableChanges:
             else:
                 self._rows[record.partition, record.key] = record
         self._read |= batch.offsets
-        if any(self._read[part] < end for part, end in self._ends.items()):
+        if batch.records and self._node.in_view and len(self._ends) == 1:
+            self._is_mixed = self._is_within_answer(batch.records[-1])
+        if self._is_mixed or any(self._read[part] < end for part, end in self._ends.items()):
             return None
         self._repeats.look_up_ends()
         rows, self._rows = self._rows, None
@@ -263,6 +267,12 @@ class TableChanges:
                 record.partition, (record.key, record.value, record.timestamp_ms)
             )
         ]
+
+    def _is_within_answer(self, record: ReceivedRecord) -> bool:
+        """Whether a snapshot must not end with this record. No commit reaches across the feed's start."""
+        if record.key == INPUTS_KEY:
+            return MIXED_HEADER in dict(record.headers)
+        return record.offset >= self._ends[Partition(record.topic, record.partition)]
 
     def _is_new_split(self, record: ReceivedRecord) -> bool:
         is_split = bool(record.headers) and SPLIT_HEADER in dict(record.headers)

@@ -1,6 +1,6 @@
-"""Detects whether the caller is a user's async or threaded stream function, run by a worker.
+"""Detects whether the caller is a user's stream function, run by a worker.
 
-Some client methods are refused there.
+Some client methods are refused in an async or threaded one. A plain one cannot wait for a commit.
 """
 
 from __future__ import annotations
@@ -9,6 +9,16 @@ import threading
 from typing import Final
 
 STEP_THREAD: Final = "flowlog-async-steps"
+
+
+class _ThreadState(threading.local):
+    """What the current thread is doing."""
+
+    runs_plain_steps = False
+    """Whether it is a worker's task thread, within a call of the app's functions."""
+
+
+THIS_THREAD: Final = _ThreadState()
 
 
 def is_in_step() -> bool:

@@ -7,6 +7,7 @@ It also declares `QueryService`, the interface for queries on the partitions of 
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
@@ -18,9 +19,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 from msgspec.structs import replace
 
 from flowlog.errors import ConfigError
-from flowlog.streams.errors import NotHereError, StateError, StoreClosedError
+from flowlog.streams.errors import MixedAnswersError, NotHereError, StateError, StoreClosedError
 from flowlog.streams.partitioner import partition_of
-from flowlog.streams.state.store import Store
+from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
@@ -36,6 +37,7 @@ if TYPE_CHECKING:  # Declaring an app must not load the client, or the formats o
 
 WAIT_S: Final = 5.0
 """A waiting step blocks its worker and, during a rebalance, the whole group."""
+PAUSE_S: Final = 0.1
 
 
 class QueriedTask(Protocol):
@@ -51,6 +53,8 @@ class QueriedTask(Protocol):
     def partition(self) -> int: ...
 
     def serves(self, table: str) -> bool: ...
+
+    def last_answer_of(self, table: str) -> StoreSnapshot | None: ...
 
 
 class GlobalTables(Protocol):
@@ -117,6 +121,10 @@ class QueryService(Protocol):
         """The rows of a global table."""
         ...
 
+    def shows_answers(self, table: str) -> bool:
+        """See `Topology.shows_answers`."""
+        ...
+
     def find_here(self, query: Query) -> Rows:
         """See `LocalTables.find_here`."""
         ...
@@ -156,7 +164,7 @@ class LocalTables:
         self.event_index_of: Callable[[Partition], Store | None] = lambda part: None
         """Set where the events of aggregates are indexed."""
         self._host = host
-        self._open_reads = OpenReads()
+        self._open_reads = OpenReads(self.shows_answers, self._last_answer_of)
         self._places: dict[str, KeyPlaces] = {}
 
     def now_ms(self) -> int:
@@ -164,6 +172,9 @@ class LocalTables:
 
     def rows_of(self, global_table: str) -> Mapping[bytes, bytes]:
         return self._host.global_rows.of(global_table)
+
+    def shows_answers(self, table: str) -> bool:
+        return self._host.topology.shows_answers(table)
 
     def find_here(self, query: Query) -> Rows:
         """All rows of one key, whose bytes are `query.from_key`.
@@ -208,7 +219,7 @@ class LocalTables:
             for task in list(self._host.running().values())
             if task.sub_topology is sub_topology and task.serves(query.table)
         ]
-        return Rows(self._read_here, query, partitions, after=after)
+        return Rows(self._read_whole_answer, query, partitions, after=after)
 
     def scan(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         """The rows of all partitions. Iterating raises the same errors as `find`."""
@@ -246,11 +257,20 @@ class LocalTables:
         """The next rows of a partition, from wherever it is."""
         return self._read_here(query, partition)
 
+    def _read_whole_answer(self, query: Query, partition: int) -> Page:
+        """Like `_read_here`, but wait for a while if a view is publishing a large change."""
+        deadline_s = time.monotonic() + WAIT_S
+        while time.monotonic() < deadline_s:
+            with suppress(MixedAnswersError):
+                return self._read_here(query, partition)
+            time.sleep(PAUSE_S)
+        return self._read_here(query, partition)
+
     def _read_here(self, query: Query, partition: int) -> Page:
         """The next rows of a local partition.
 
         Raises:
-            NotHereError: the partition is not local.
+            NotHereError: the partition is not local, or cannot be scanned just now.
         """
         sub_topology, node = self.node(query.table)
         task_id = TaskId(sub_topology.number, partition)
@@ -272,8 +292,8 @@ class LocalTables:
     def _read_store(self, store: Store, node: StoreNode, query: Query, partition: int) -> Page:
         if query.filtered is not None:
             return self._open_reads.next_page(store, node, query, partition)
-        if query.index:
-            return self._open_reads.next_index_page(store, node, query, partition)
+        if self._keeps_snapshot(query):
+            return self._open_reads.next_ordered_page(store, node, query, partition)
         page = read_page(store, node, query)
         if query.events_from is None or node.events is None:
             return page
@@ -282,6 +302,16 @@ class LocalTables:
         index = self.event_index_of(Partition(node.events.topic, partition))
         events = None if index is None else find_events(index, query.from_key, query.events_from)
         return replace(page, events=events)
+
+    def _last_answer_of(self, table: str) -> StoreSnapshot | None:
+        task = self._host.running().get(TaskId(self.node(table)[0].number, 0))
+        return None if task is None else task.last_answer_of(table)
+
+    def _keeps_snapshot(self, query: Query) -> bool:
+        """Whether all pages of a query without filters come from one snapshot."""
+        if query.index or query.are_keys_together:
+            return True
+        return self.shows_answers(query.table) and not query.is_lookup
 
     def _find(self, query: Query, read: Read) -> Rows:
         page, since_ms = Page([]), 0

@@ -12,15 +12,26 @@ from msgspec.structs import replace
 
 from .local import QueryService, ReadOptions
 from .paging import Rows
-from .query import PAGE_ROWS, Page, key_query
+from .query import PAGE_ROWS, Page, Query, key_query
 
 
 def look_up(
     queries: QueryService, table: str, keys: Sequence[bytes], options: ReadOptions
 ) -> Iterator[Page]:
     """Yield the page of each key, in the order of the keys. Blocks, and raises as `find`."""
+    is_one_answer = len(keys) > 1 and queries.shows_answers(table)
+    read = _look_up_in_one_answer if is_one_answer else _look_up_together
     for start in range(0, len(keys), PAGE_ROWS):
-        yield from _look_up_together(queries, table, keys[start : start + PAGE_ROWS], options)
+        yield from read(queries, table, keys[start : start + PAGE_ROWS], options)
+
+
+def _look_up_in_one_answer(
+    queries: QueryService, table: str, keys: Sequence[bytes], options: ReadOptions
+) -> Iterator[Page]:
+    result = queries.scan(Query(table, keys=sorted(set(keys)), are_keys_together=True), options)
+    rows = {row.key: [row] for row in result}
+    [page] = result.pages.values()
+    return (replace(page, rows=rows.get(key, [])) for key in keys)
 
 
 def _look_up_together(

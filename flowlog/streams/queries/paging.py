@@ -3,13 +3,17 @@
 Rows come in store order: by key; for windowed tables by start and key, or by end, start and key if
 the records define the windows. With an index they come in the order of its entries.
 The order does not depend on partition ownership, so a cursor is valid on every worker, even after tasks move.
+
+A gathered view has one partition, and its cursors also name a snapshot. Once that is gone, the scan goes on
+in a later answer, and says so.
 """
 
 from __future__ import annotations
 
+import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Collection, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from heapq import merge
 from typing import Self
 
@@ -28,9 +32,11 @@ class Cursor:
 
     at: bytes
     partition: int
+    snapshot_id: str = field(default="", compare=False)
 
     def __str__(self) -> str:
-        return f"{self.partition}.{urlsafe_b64encode(self.at).decode().rstrip('=')}"
+        place = f"{self.partition}.{urlsafe_b64encode(self.at).decode().rstrip('=')}"
+        return f"{place}.{self.snapshot_id}" if self.snapshot_id else place
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -39,9 +45,12 @@ class Cursor:
         Raises:
             ConfigError: the text is not a valid cursor.
         """
-        partition, _, at = text.partition(".")
+        partition, _, rest = text.partition(".")
+        at, _, snapshot_id = rest.partition(".")
+        if not re.fullmatch("[0-9a-f]{32}", snapshot_id):
+            snapshot_id = ""
         try:
-            cursor = cls(urlsafe_b64decode(at + "=" * (-len(at) % 4)), int(partition))
+            cursor = cls(urlsafe_b64decode(at + "=" * (-len(at) % 4)), int(partition), snapshot_id)
         except ValueError:
             cursor = None
         if cursor is None or str(cursor) != text:
@@ -76,6 +85,8 @@ class Rows(Iterator[Row]):
         """The cursor of the last row returned."""
         self.check_empty: Callable[[Query, Collection[Page]], None] = lambda query, pages: None
         """Called if there are no rows at all; it may raise."""
+        self.has_later_answer = False
+        """Whether it goes on after a cursor of a gathered view, without that cursor's snapshot."""
         self._read = read
         self._query = query
         if first is not None:
@@ -90,7 +101,7 @@ class Rows(Iterator[Row]):
 
         Raises:
             StateError: WINDOWS_EXPIRED, there are none and the time range is past the retention.
-            TableMovingError: the snapshot of an index was lost between two pages.
+            TableMovingError: the snapshot of an index or a gathered view was lost between two pages.
         """
         placed_row = next(self._rows, None)
         if placed_row is not None:
@@ -108,6 +119,13 @@ class Rows(Iterator[Row]):
         since_ms = self.retained_since_ms()
         return since_ms if 0 < self._query.since_ms < since_ms else None
 
+    def to_hand_out(self, cursor: Cursor) -> str:
+        """The text of one of its cursors. With `Query.gives_cursor`, it names the snapshot."""
+        if not self._query.gives_cursor:
+            return str(cursor)
+        [page] = self.pages.values()
+        return str(Cursor(cursor.at, cursor.partition, page.snapshot_id))
+
     def retained_since_ms(self) -> int:
         """From when no window is missing in the partitions that have answered."""
         return max((page.complete_since_ms for page in self.pages.values()), default=0)
@@ -119,15 +137,18 @@ class Rows(Iterator[Row]):
         if after is not None:  # two partitions may have the same key
             last_lower = after.partition - 1 if self._query.is_descending else after.partition
             begin = after.at + b"\0" * (partition <= last_lower)
+        if after is not None and self._query.gives_cursor:
+            page = self._resume(partition, begin, after.snapshot_id)
         while True:
             if page is None:
                 query = replace(self._query, begin=begin, snapshot_id=snapshot_id)
                 page = self._read(query, partition)
             if page.snapshot == "lost":
+                kind = "search" if self._query.index else "scan"
                 raise TableMovingError(
                     f"partition {partition} of table {self._query.table!r} no longer has the commit"
-                    " at which this search began: its task has moved, or the loop was too slow",
-                    hint="search again, and collect the rows in a list before any slow work",
+                    f" at which this {kind} began: its task has moved, or the loop was too slow",
+                    hint=f"{kind} again, and collect the rows in a list before any slow work",
                 )
             self.pages[partition] = replace(page, rows=[])
             for row in page.rows:
@@ -135,3 +156,10 @@ class Rows(Iterator[Row]):
             if page.next is None:
                 return
             begin, snapshot_id, page = page.next, page.snapshot_id, None
+
+    def _resume(self, partition: int, begin: bytes, snapshot_id: str) -> Page | None:
+        """The next page of a cursor's snapshot; None if that is gone."""
+        query = replace(self._query, begin=begin, snapshot_id=snapshot_id)
+        page = self._read(query, partition) if snapshot_id else None
+        self.has_later_answer = page is None or page.snapshot == "lost"
+        return None if self.has_later_answer else page

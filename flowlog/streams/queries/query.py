@@ -49,10 +49,13 @@ class Query(msgspec.Struct, frozen=True, omit_defaults=True):
     from_entry, to_entry: the range [from_entry, to_entry) of the index, as `encode_values` gives it.
     is_descending: read the index from its end. `begin` is then exclusive.
     is_one_page: a page ends only at `limit`, however large its rows are.
-    wanted_rows: how many rows of the index the reader may take; None means all. The worker
-        keeps its snapshot if the page has fewer.
-    snapshot_id: go on in the snapshot that the index's previous page has named.
+    wanted_rows: how many rows the reader may take; None means all. The worker keeps its snapshot
+        if the page has fewer.
+    snapshot_id: go on in the snapshot that the previous page has named.
     keys: read these keys of a table without windows, in this order, instead of a range.
+    are_keys_together: the `keys` are sorted, and read like a range: in pages of one snapshot.
+    gives_cursor: the reader of a gathered view hands out a cursor if there are `wanted_rows`. The worker
+        then keeps the snapshot for that cursor.
     """
 
     table: str
@@ -72,6 +75,13 @@ class Query(msgspec.Struct, frozen=True, omit_defaults=True):
     wanted_rows: int | None = None
     snapshot_id: str = ""
     keys: list[bytes] | None = None
+    are_keys_together: bool = False
+    gives_cursor: bool = False
+
+    @property
+    def is_lookup(self) -> bool:
+        """Whether it names its keys, and so is no scan."""
+        return self.keys is not None or self.to_key == self.from_key + b"\0"
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True):
@@ -98,8 +108,8 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
     lag: the serving standby's lag in changelog records; None if not served by a standby.
     complete_since_ms: windows before this time may be past their retention.
     snapshot: for a filtered read, "held", or "lost" if the read must start again. It is "" from a
-        worker of 02b56778, which sends all rows. The snapshot of an index may be "lost" too.
-    snapshot_id: with an index, the snapshot that the next page must come from.
+        worker of 02b56778, which sends all rows. The snapshot of a `snapshot_id` may be "lost" too.
+    snapshot_id: with an index or a gathered view, the snapshot that the next page must come from.
     events: None unless they were asked for, and the worker has an index of them.
     index_checksums: of the index that was read. A worker of 02b56778 reads none, and scans instead.
     index_tags: if no row matches, the types of the values in some other entry.
@@ -162,6 +172,15 @@ def read_page(store: Store, node: StoreNode, query: Query) -> Page:
         return _page_of(scan_rows(store, node, query), store, node, query)
     with closing(store.snapshot()) as snapshot:
         return _page_of(scan_rows(snapshot, node, query), snapshot, node, query)
+
+
+def read_snapshot_page(snapshot: StoreSnapshot, node: StoreNode, query: Query) -> Page:
+    """The next rows of a snapshot. With an index, it raises as `IndexEntries`."""
+    if query.index:
+        return read_index_page(snapshot, node, query)
+    if query.keys is None:
+        return _page_of(scan_rows(snapshot, node, query), snapshot, node, query)
+    return _page_of(_later_rows_of_keys(snapshot, node, query), snapshot, node, query)
 
 
 def read_index_page(snapshot: StoreSnapshot, node: StoreNode, query: Query) -> Page:
@@ -239,6 +258,15 @@ def _rows_of_keys(
             else:
                 timestamp_ms, value = node.stored_value(stored)
                 yield store_key, Row(store_key, key, value, timestamp_ms)
+
+
+def _later_rows_of_keys(
+    snapshot: StoreSnapshot, node: StoreNode, query: Query
+) -> Iterator[tuple[bytes, Row | None]]:
+    """Like `scan_rows`, for the query's sorted keys."""
+    for store_key in map(node.stored_key, query.keys or ()):
+        if store_key >= query.begin and (stored := snapshot.get(store_key)) is not None:
+            yield store_key, stored_row(node, store_key, stored, -1, place=store_key)
 
 
 def _find_indexed_rows(

@@ -18,6 +18,7 @@ from flowlog.client.topics import ids_differ
 from flowlog.config.sections import HttpSettings
 from flowlog.streams.errors import (
     IndexBuildingError,
+    MixedAnswersError,
     NotHereError,
     StateError,
     StoreClosedError,
@@ -32,13 +33,12 @@ from flowlog.streams.topology.upkeep.row_paths import retired_types, row_types
 from flowlog.web.client import open_request
 
 from .index_entries import INDEX_FAILED, index_failure
-from .local import LocalTables, Read, ReadOptions, TaskHost, position_of_store
+from .local import PAUSE_S, LocalTables, Read, ReadOptions, TaskHost, position_of_store
 from .owners import Owners
 from .paging import Cursor, Rows
 from .query import Page, Query, key_query, read_page, window_of
 from .shared_requests import Places, Route, SharedRequests
 
-PAUSE_S: Final = 0.1
 ATTEMPT_MIN_S: Final = 1.0
 STANDBY_WAIT_S: Final = 1.0
 PATH: Final = "/v1/partitions"
@@ -225,7 +225,8 @@ class RoutedTables(LocalTables):
             try:
                 return self._read_own(query, partition, stale_ok=options.stale_ok)
             except NotHereError as error:
-                unbuilt = str(error) if isinstance(error, IndexBuildingError) else ""
+                is_here = isinstance(error, IndexBuildingError | MixedAnswersError)
+                own_reason = str(error) if is_here else ""
             standby_page = self._read_standby(query, partition) if options.stale_ok else None
             if standby_page is not None:
                 return standby_page
@@ -242,7 +243,7 @@ class RoutedTables(LocalTables):
             # Even a query that does not wait must notice that the cached owner is out of date.
             task_id = TaskId(self.node(query.table)[0].number, partition)
             if has_refreshed or not owners.has_moved(task_id):
-                raise self._unavailable_error(options, query, partition, unbuilt or answer)
+                raise self._unavailable_error(options, query, partition, own_reason or answer)
             has_refreshed = True
 
     def _read_own(
@@ -275,12 +276,12 @@ class RoutedTables(LocalTables):
         _, node = self.node(query.table)
         try:
             position = position_of_store(store, partition)
-            if query.index:
-                page = self._open_reads.next_index_page(store, node, query, partition)
+            if self._keeps_snapshot(query):
+                page = self._open_reads.next_ordered_page(store, node, query, partition)
             else:
                 page = read_page(store, node, query)
-        except (StoreClosedError, IndexBuildingError):  # A store closes when its task moves.
-            return None
+        except (StoreClosedError, IndexBuildingError, MixedAnswersError):
+            return None  # A store closes when its task moves.
         if self._worker.standby_of(query.table, partition) is None:
             return None  # It may have been emptied during the read.
         return msgspec.structs.replace(page, partition=partition, position=position, lag=lag)

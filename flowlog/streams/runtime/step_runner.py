@@ -15,6 +15,7 @@ from math import inf
 from typing import Final
 
 from flowlog.streams.progress.joint_marks import JointMarks
+from flowlog.streams.queries.in_step import THIS_THREAD
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
@@ -144,11 +145,13 @@ class StepRunner:
     @contextmanager
     def calling(self, task: Task) -> Iterator[None]:
         """Run a block that calls the app's functions. Raises as `Watchdog.watching`."""
-        started_s = self._clock.monotonic_s()
+        started_s, was_in_steps = self._clock.monotonic_s(), THIS_THREAD.runs_plain_steps
+        THIS_THREAD.runs_plain_steps = True
         try:
             with self.watchdog.watching(task.id):
                 yield
         finally:
+            THIS_THREAD.runs_plain_steps = was_in_steps
             now_s, is_expiring = self._clock.monotonic_s(), self._output.is_expiring()
             if is_expiring and started_s >= self._sends_early_s:
                 self._calm_s *= 10

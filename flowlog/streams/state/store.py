@@ -28,6 +28,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     end_ms: the later time at which the end of the input has closed its windows; -1 before that.
     logged_number: of the last commit in its changelog that the store has; 0 if not known. See `commit_link`.
     logged_offset: the record that ended that commit lies here or later.
+    is_mixed: the store is a gathered view's table, and its rows are not those of one answer.
     """
 
     changelog_offset: int = 0
@@ -40,6 +41,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     end_ms: int = -1
     logged_number: int = 0
     logged_offset: int = 0
+    is_mixed: bool = False
 
     @property
     def closing_ms(self) -> int:

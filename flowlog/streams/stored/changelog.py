@@ -28,6 +28,8 @@ SPLIT_HEADER: Final = "flowlog.split"
 A record with `INPUTS_KEY` before those deletes has it too. Up to 0.2.0 only that one had it, and feeds
 looked only there.
 """
+MIXED_HEADER: Final = "flowlog.mixed"
+"""On the record with `INPUTS_KEY`, if that commit leaves a gathered view's table between two answers."""
 
 Inputs = dict[str, tuple[str, int]]
 """By source topic, its id and the next offset; see `StorePosition`."""
@@ -66,6 +68,7 @@ class Restoring:
         self._store = store
         self._stream_time_ms = stream_time_ms
         self._inputs = store.position().inputs
+        self._is_view, self._is_mixed = node.in_view is not None, store.position().is_mixed
         self._key_form = node.layout.changelog
         self._log_form = node.layout.log_form and node.layout.log_form(store)
 
@@ -73,6 +76,9 @@ class Restoring:
         """Write a batch of changelog records to the store."""
         if not messages:
             return
+        if self._is_view:
+            last = messages[-1]
+            self._is_mixed = last.key() != INPUTS_KEY or MIXED_HEADER in dict(last.headers() or ())
         rows = _latest_rows(messages)
         rows.pop(None, None)
         if (inputs := rows.pop(INPUTS_KEY, None)) is not None:
@@ -97,6 +103,7 @@ class Restoring:
             inputs=self._inputs,
             logged_number=self.logged_number,
             logged_offset=self.logged_offset,
+            is_mixed=self._is_mixed,
         )
 
 

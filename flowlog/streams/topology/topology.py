@@ -30,6 +30,7 @@ from .graph.nodes import (
     StoreNode,
     TableSourceNode,
 )
+from .graph.nodes.gathering import HeldRowsNode
 from .graph.resources import DeclaredResource, Fakes, with_fakes
 from .graph.topics import Channel, Topic, TopicPattern, carrier_of
 from .graph.walks import in_order, reaches
@@ -278,6 +279,9 @@ class _Index:
         self.stores = [(sub, node) for sub in sub_topologies for node in sub.stores]
         self.tables = {entry[1].name: entry for entry in reversed(self.stores) if entry[1].is_table}
         self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
+        self.gathered_tables = {
+            node.table.name for _, node in self.stores if isinstance(node, HeldRowsNode)
+        }
         for sub in sub_topologies:
             for source in (*sub.sources, *sub.channels):
                 self.readers.setdefault(source.topic.name, sub)
@@ -457,6 +461,10 @@ class Topology:
     def store(self, name: str) -> tuple[SubTopology, StoreNode] | None:
         """The table of that name."""
         return self._index.tables.get(name)
+
+    def shows_answers(self, table: str) -> bool:
+        """Whether a table is that of a view in the views' task, whose readers get whole answers."""
+        return table in self._index.gathered_tables
 
     def writers_of(self, repartition_topic: str) -> list[SubTopology]:
         """The sub-topologies whose tasks write a repartition topic."""

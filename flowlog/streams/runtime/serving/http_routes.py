@@ -58,6 +58,7 @@ The event `failed` ends a feed, and says why.
 
 An answer has `warnings` if a parameter was ignored or windows may be missing. If `since` reaches
 past the retention, `complete_since` is the time from which none is.
+All pages of a gathered view have one answer of its query, unless a page has `warnings` that say otherwise.
 
 A running task has counts of what it has committed in this worker, in all and for each of its `steps`:
 `records`, `late`, `set_aside`, `dropped` (no key or no value), `unmatched`, `skipped`,

@@ -15,11 +15,17 @@ from .http_requests import (
 )
 
 ANSWER_BYTES: Final = 16 << 20
+LATER_ANSWER: Final = (
+    "view {} no longer keeps the answer of the earlier pages, so these rows may be of a later one;"
+    " for one whole answer, begin again"
+)
 
 
 def entries_answer(node: StoreNode, scan: Rows, parameters: QueryParameters) -> dict[str, Any]:
     """The next page of a scan, or of an index."""
     rows, after = take_rows(scan, parameters.limit())
+    if scan.has_later_answer:
+        parameters.warnings.append(LATER_ANSWER.format(node.name))
     entries = [{**row_entry(node, row), "partition": partition} for partition, row in rows]
     copies = [
         {"partition": partition, "position": page.position, "lag": page.lag}
@@ -40,7 +46,7 @@ def take_rows(scan: Rows, limit: int) -> tuple[list[tuple[int, Row]], str | None
     size_bytes, last = 0, scan.last or Cursor(b"", -1)
     for row in scan:
         if len(rows) == limit or size_bytes > ANSWER_BYTES:
-            return rows, str(last)
+            return rows, scan.to_hand_out(last)
         assert scan.last is not None
         last = scan.last
         rows.append((last.partition, row))

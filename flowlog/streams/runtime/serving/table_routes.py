@@ -198,6 +198,8 @@ class TableRoutes:
             since_ms=since_ms,
             until_ms=until_ms,
             limit=min(PAGE_ROWS, max(10, 2 * limit // count)),
+            wanted_rows=limit + 1,
+            gives_cursor=self._tables.shows_answers(node.name),
         )
         if parameters.flag("local"):
             scan = self._tables.scan_here(query, after=parameters.after())
@@ -232,6 +234,7 @@ class TableRoutes:
             until_ms=until_ms,
             limit=min(PAGE_ROWS, parameters.limit() + 1),
             wanted_rows=parameters.limit() + 1,
+            gives_cursor=self._tables.shows_answers(node.name),
         )
         scan = find_rows(self._tables, query, parameters.options(), parameters.after())
         return json_answer(entries_answer(node, scan, parameters))

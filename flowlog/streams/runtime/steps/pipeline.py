@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -31,7 +32,7 @@ from flowlog.streams.runtime.results.unreported import Unreported
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
+from flowlog.streams.stored.changelog import INPUTS_KEY, MIXED_HEADER, encode_inputs
 from flowlog.streams.stored.commit_link import link_header
 from flowlog.streams.stored.positions import OpenCalls
 from flowlog.streams.topology.analysis.delays import outlasts_silence
@@ -402,18 +403,26 @@ class Pipeline:
     def _add_flushed(self, name: str, flushed: Flushed, inputs: InputsRead, number: int) -> None:
         self._flushed[name] = flushed
         # If its commits are lost, a task goes on from its changelogs, and must not read waiting records again.
-        if flushed.changelog or (self.calls.has_records and name in self.stores and self.may_run):
+        has_open_calls = self.calls.has_records and name in self.stores and self.may_run
+        is_mixed = self._is_mixed(name)
+        has_turned = is_mixed is not None and is_mixed != self.stores[name].position().is_mixed
+        if flushed.changelog or has_open_calls or has_turned:
             self._written_changelogs.add(name)
             topic, partition = self.changelog_of(name), self.id.partition
             rewrite = self._around.rewrites.get((name, partition))
             repeated = rewrite.step(flushed.changelog, self._around.wall_clock()) if rewrite else []
             headers: list[tuple[str, bytes | None]] = list(rewrite.headers or ()) if rewrite else []
             headers.append(link_header(number, self._logged_numbers.get(name, 0)))
+            if is_mixed:
+                headers.append((MIXED_HEADER, b""))
             self._logged_numbers[name] = number
             repeated.append((INPUTS_KEY, encode_inputs(inputs), 0, headers, None))
             self.outputs.add_to(topic, partition, flushed.changelog)
             on_refused = rewrite.cancel if rewrite else lambda: None
             self.outputs.add_with_headers(topic, partition, repeated, on_refused)
+
+    def _is_mixed(self, store: str) -> bool | None:
+        return None if self.views is None else self.views.is_mixed(store)
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""
@@ -431,8 +440,14 @@ class Pipeline:
                     position = structs.replace(
                         position, logged_number=commit_number, logged_offset=before.changelog_offset
                     )
+                if (is_mixed := self._is_mixed(stage.node.name)) is not None:
+                    position = structs.replace(position, is_mixed=is_mixed)
                 if changes or position != before:
-                    store.write(changes, structs.replace(position, commit_number=commit_number))
+                    position = structs.replace(position, commit_number=commit_number)
+                    with (
+                        self.views.writing(stage.node.name, store) if self.views else nullcontext()
+                    ):
+                        store.write(changes, position)
             if self.may_run:
                 stage.written(
                     self.calls.time_of(stage.node, self.stream_time_ms),

@@ -6,7 +6,8 @@ parcels that the task has taken, at one reading of the clock.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 from flowlog.streams.operators.changing_rows.clock_rows import ClockRows
 from flowlog.streams.operators.gathering.held_rows import HeldRows, Hold, WithHeldRows
 from flowlog.streams.state.entry import Flushed
-from flowlog.streams.state.store import Store
+from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.nodes.gathering import HeldRowsNode
 from flowlog.streams.topology.graph.walks import reachable
@@ -32,13 +33,13 @@ class _View:
 
     stages: its own, and all that its rows depend on.
     earlier: the views that it reads.
-    mixed_count: how often it has begun to show a mix of two answers.
+    last_answer: while it mixes two answers, the table as it was before. A task that starts meanwhile has none.
     """
 
     held: HeldRows
     stages: Sequence[OperatorStage]
     earlier: Sequence[HeldRows]
-    mixed_count: int = 0
+    last_answer: StoreSnapshot | None = None
 
     def has_due_step(self) -> bool:
         return any(stage.operator.due is not None for stage in self.stages)
@@ -99,15 +100,30 @@ class ViewsTask:
         view = self._views.get(table)
         return view is None or Hold.NO_ANSWER not in (view.held.hold, view.held.stored_hold)
 
-    def answer_number(self, table: str) -> int | None:
-        """None while a table shows a mix of two answers, and another number afterwards.
+    def is_mixed(self, table: str) -> bool | None:
+        """Whether the last flush leaves a table without one whole answer; None if it is no view's."""
+        view = self._views.get(table)
+        return None if view is None else view.held.hold >= Hold.MIXED_ANSWERS
 
-        A snapshot has one answer if this is the same number before and after it is taken. Any thread may ask.
-        """
-        if (view := self._views.get(table)) is None:
-            return 0
-        is_mixed = max(view.held.hold, view.held.stored_hold) >= Hold.MIXED_ANSWERS
-        return None if is_mixed else view.mixed_count
+    def last_answer_of(self, table: str) -> StoreSnapshot | None:
+        """See `_View.last_answer`. Any thread may read it, and none may close it."""
+        view = self._views.get(table)
+        return None if view is None else view.last_answer
+
+    @contextmanager
+    def writing(self, table: str, store: Store) -> Iterator[None]:
+        """Surround a commit's write to a store, to keep the last answer for scans during a large change."""
+        view = self._views.get(table)
+        if view and view.held.hold == Hold.MIXED_ANSWERS and not store.position().is_mixed:
+            view.last_answer = store.snapshot()
+        yield
+        if view and view.held.hold != Hold.MIXED_ANSWERS:
+            view.last_answer = None  # The snapshot ends with its last reader.
+
+    def held_rows_of(self, table: str) -> HeldRows | None:
+        """Those of a view's table; None if a rebuild leaves the view out."""
+        view = self._views.get(table)
+        return None if view is None else view.held
 
     def _is_view(self, step: Node) -> bool:
         return step in self._held_nodes and step.name in self._views
@@ -123,9 +139,7 @@ class ViewsTask:
     def _exchange(self, view: _View, flushed: Flushed) -> None:
         held = view.held
         if flushed.changes or held.hold:
-            was_mixed = held.hold >= Hold.MIXED_ANSWERS
             held.exchange(flushed, is_settled=self._is_settled(view))
-            view.mixed_count += held.hold >= Hold.MIXED_ANSWERS and not was_mixed
 
     def _is_settled(self, view: _View) -> bool:
         if any(held.hold for held in view.earlier) or self._is_filling(view):

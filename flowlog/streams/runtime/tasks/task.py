@@ -27,7 +27,7 @@ from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
-from flowlog.streams.state.store import Store
+from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.progress import plan_input, plan_progress
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
@@ -165,6 +165,10 @@ class Task:
             views is None or views.has_answer(table)
         )
         return self.is_loaded and is_filled
+
+    def last_answer_of(self, table: str) -> StoreSnapshot | None:
+        """See `ViewsTask.last_answer_of`."""
+        return None if self.pipeline.views is None else self.pipeline.views.last_answer_of(table)
 
     # Work
 
