@@ -22,6 +22,7 @@ from flowlog.streams.connection.commands import Outcome, commands_of
 from flowlog.streams.connection.forgetting import forget
 from flowlog.streams.connection.memory import MemoryConnection
 from flowlog.streams.connection.records import Record as Record
+from flowlog.streams.connectors.answer_marks import without_mark
 from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
 from flowlog.streams.control.logs.connector_log import note_history_end
 from flowlog.streams.control.resources.letters import AppLetters
@@ -272,6 +273,8 @@ class TopologyTestDriver:
             key = cast(K, None if raw.key is None else key_of(raw.key))
             time_ms = sink.time_of(value, raw.timestamp) if sink else raw.timestamp
             headers = [] if migrate else raw.headers
+            if sink and sink.table:
+                headers = list(without_mark(headers))
             records.append(Record(key, value, time_ms, headers, raw.partition, raw.offset))
         return records
 

@@ -77,7 +77,9 @@ def _sink(
         )
     place = os.path.abspath(os.path.expanduser(text))
     # Each batch of a table writes the whole file.
-    info = SinkInfo(kind=form, description=place, batch_records=100_000, batch_s=1.0)
+    info = SinkInfo(
+        kind=form, description=place, batch_records=100_000, batch_s=1.0, takes_answers=True
+    )
     return _FileSink(info, spelling, key, timestamp)
 
 

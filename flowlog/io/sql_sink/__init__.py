@@ -117,7 +117,7 @@ class _SqlSink:
 
     @property
     def info(self) -> SinkInfo:
-        return SinkInfo(kind="sql", description=f"{self.table} in {self.url}")
+        return SinkInfo(kind="sql", description=f"{self.table} in {self.url}", takes_answers=True)
 
     def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
         from .writer import open_writer

@@ -238,6 +238,8 @@ class SinkInfo:
     description: for logs and the console, such as a path. It must hold no password.
     batch_records, batch_s: a partition's rows are written when there are so many, or the first has
         waited so long. Large rows are written sooner.
+    takes_answers: for the table of a gathered view, each batch ends with a whole answer of the view. It
+        may then have more than `batch_records` rows, and the sink's topic has one partition.
     """
 
     kind: str
@@ -245,6 +247,7 @@ class SinkInfo:
     guarantee: Guarantee = "exactly_once"
     batch_records: int = 10_000
     batch_s: float = 0.0
+    takes_answers: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,7 +18,7 @@ from flowlog.streams.partitioner import KeyPartitioner, partition_by_crc32, part
 from flowlog.streams.progress.horizon import TimeRules
 
 from .describe import describe
-from .graph.connectors import DeclaredConnector
+from .graph.connectors import DeclaredConnector, DeclaredSink
 from .graph.names import changelog_topic, cron_topic
 from .graph.nodes import (
     DeciderNode,
@@ -465,6 +465,15 @@ class Topology:
     def shows_answers(self, table: str) -> bool:
         """Whether a table is that of a view in the views' task, whose readers get whole answers."""
         return table in self._index.gathered_tables
+
+    def answer_sinks(self) -> list[DeclaredSink]:
+        """The sinks of such tables that ask for whole answers."""
+        return [
+            sink
+            for sink in self.connectors
+            if isinstance(sink, DeclaredSink) and sink.table and self.shows_answers(sink.table.name)
+            if sink.info.takes_answers
+        ]
 
     def writers_of(self, repartition_topic: str) -> list[SubTopology]:
         """The sub-topologies whose tasks write a repartition topic."""

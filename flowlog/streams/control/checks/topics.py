@@ -53,6 +53,7 @@ def prepare_topics(
             _check_settings(admin, internal.name, internal.config)
     counts = wait_for_partitions(admin, dict.fromkeys([*names, *wanted], 1))
     _warn_of_ignored_count(topology, counts, partitions)
+    _warn_of_split_answers(topology, counts)
     fit_segment_sizes(admin, [topic.name for topic in topology.internal_topics])
     correct_settings(admin, topology)
     warn_of_single_replicas(admin, [topic.name for topic in topology.internal_topics])
@@ -72,6 +73,7 @@ def prepare_declared_topics(
         table.topic.name: table.history_ms for table in topology.global_tables if table.history_ms
     }
     lags_ms |= histories_ms
+    own_counts = {sink.topic.name: 1 for sink in topology.answer_sinks()}
     for topic in topology.external_topics:
         if topic.name not in existing:
             is_table = topic.name in compactable
@@ -82,6 +84,7 @@ def prepare_declared_topics(
             config = {**config, **needed.get(topic.name, {})}
             count = (
                 topic.partitions
+                or own_counts.get(topic.name)
                 or _joined_count(topology, topic.name, existing)
                 or partitions
                 or -1
@@ -135,6 +138,19 @@ def _warn_of_ignored_count(
                 command,
             )
             return
+
+
+def _warn_of_split_answers(topology: Topology, counts: Mapping[str, int]) -> None:
+    """Rows cannot move to one partition later: a key's new row could overtake its old one."""
+    for sink in topology.answer_sinks():
+        if (count := counts[sink.topic.name]) > 1:
+            log.warning(
+                "sink %s writes each answer of its view in up to %d parts, because its topic was created"
+                " with so many partitions. For whole answers, give the sink a new name=, backfill=True"
+                " and an empty target",
+                sink.name,
+                count,
+            )
 
 
 def _joined_count(topology: Topology, topic: str, existing: Mapping[str, int]) -> int | None:

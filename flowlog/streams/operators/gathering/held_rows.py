@@ -78,6 +78,8 @@ class HeldRows(Operator):
         """Whether an earlier step is `due`. That one must get the turns then. The task sets it."""
         self.settle: Callable[[], bool] = lambda: True
         """Takes a step of work that no other job would do, and returns whether none is left."""
+        self.closing_row: Update | None = None
+        """Until the commit that ends a large change is written: its last row, even if that is unchanged."""
         self._flushed = Flushed()
         self._next_key = _ROWS
         """No held row lies before it. Deleted rows would slow each further scan down."""
@@ -96,6 +98,11 @@ class HeldRows(Operator):
         """Whether it has rows that only the work under way keeps from being published."""
         return bool(self.hold) and not self.is_filling()
 
+    @property
+    def is_publishing(self) -> bool:
+        """Whether the next commits have rows that belong to the same answer as those of this one."""
+        return self.hold >= Hold.MIXED_ANSWERS and self.awaits_commit
+
     def take_due(self, limit: int) -> Results:
         if self.settle():
             self.due = None
@@ -109,7 +116,7 @@ class HeldRows(Operator):
         return flushed
 
     def written(self, stream_time_ms: int) -> None:
-        self.stored_hold = self.hold
+        self.stored_hold, self.closing_row = self.hold, None
 
     def cached_count(self) -> int:
         return 0
@@ -141,6 +148,11 @@ class HeldRows(Operator):
             if (size_bytes := size_bytes + len(held)) >= _PUBLISHED_BYTES_MAX:
                 break
         has_more = next(rows, None) is not None
+        if flushed.changes and not has_more and self.hold >= Hold.MIXED_ANSWERS:
+            key, stored = flushed.changes[-1]
+            value = stored and self._result_of(stored)[1]
+            row = Tombstone if value is None else self._decode(value)
+            self.closing_row = key, row, flushed.changelog[-1][2], value, value
         self.hold = max(self.hold, Hold.MIXED_ANSWERS) if has_more else Hold.NONE
 
     def _update(self, key: bytes, stored: bytes | None, time_ms: int) -> Update | None:

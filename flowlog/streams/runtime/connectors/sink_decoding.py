@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from flowlog.streams.connectors.answer_marks import without_mark
 from flowlog.streams.connectors.protocols import SinkRow
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.connectors import DeclaredSink
@@ -60,5 +61,7 @@ class SinkRowDecoder:
             except Exception as error:  # A serde or `ts=` may raise anything on invalid input.
                 return rows, error
             headers = () if migrate else message.headers() or ()
+            if headers and guard:
+                headers = without_mark(headers)
             rows.append(SinkRow(key, value, time_ms, base + message.offset(), headers))
         return rows, None

@@ -12,9 +12,8 @@ import dataclasses
 import logging
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from math import inf
-from operator import methodcaller
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -58,6 +57,7 @@ from .postponed_rows import PostponedRows
 from .sink_decoding import SinkRowDecoder
 from .sink_replays import SinkReplays
 from .turn import POLL_S, Turn
+from .waiting_rows import WaitingRows, answer_end, middle_of
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
@@ -65,19 +65,21 @@ AWAITED_POLL_S: Final = 0.02
 """While a run waits for the sink, which may need an empty poll to see that it is done."""
 POLL_RECORDS: Final = 10_000
 WAITING_BYTES_MAX: Final = 64 << 20
-"""Of all partitions together. Each message counts `_MESSAGE_BYTES` more than its value."""
+"""Of all partitions together; see `WaitingRows.size_bytes`."""
 CHECK_S: Final = 60.0
 """How often it compares the target's positions with its own, and trims its topic."""
 REBALANCE_WAIT_S: Final = 3.0
 FINISHED_PAUSE_MAX_S: Final = 5.0
 """In a run, a finished sink polls ever less often, or dozens of them would starve the broker's thread."""
-_MESSAGE_BYTES: Final = 300
-_VALUE: Final = methodcaller("value")
 COMMIT_WAIT_S: Final = 10.0
 _UNCHECKED: Final = (
     "sink %s goes on in %s-%d from its target's offset, as its group has lost its offsets. If the"
     " cluster was restored since the sink's last write, or the last records expired unwritten, the"
     " target lacks records: run flowlog sink resync FILE.py %s"
+)
+_IN_PARTS: Final = (
+    "sink %s has %d MB of one answer of its view, and writes it in parts. Until the last one, its"
+    " target mixes two answers"
 )
 
 
@@ -110,15 +112,6 @@ def _refuse_lost_write(sink: DeclaredSink, run: SinkRun, batch: SinkBatch) -> No
                 hint="does the sink commit? Does a trigger or a policy of the target drop writes?"
                 " A sink that stores no offsets must return None from stored_offsets",
             )
-
-
-@dataclass(slots=True)
-class _Waiting:
-    """A partition's messages that are not written yet."""
-
-    since_s: float
-    messages: list[Any] = field(default_factory=list)
-    size_bytes: int = 0
 
 
 class _SinkFeeder:
@@ -160,7 +153,12 @@ class _SinkFeeder:
             run_of(sink, self._topic_id, self._partitions), counts_rows=turn.orders.counts_rows
         )
         self._status = status
-        self._waiting: dict[int, _Waiting] = {}
+        self._takes_answers = (
+            sink.table is not None
+            and sink.info.takes_answers
+            and len(turn.admin.partitions([self._name])) == 1
+        )
+        self._waiting: dict[int, WaitingRows] = {}
         self._ends: dict[int, int] = {}
         """Of the partitions that are read to their end, and whose end is not committed yet."""
         self._behind = set(self._partitions)
@@ -250,18 +248,7 @@ class _SinkFeeder:
                 if turn.is_over:
                     return
                 raise CommitRefusedError("the sink's group does not take its offsets")
-            is_full = (
-                sum(waiting.size_bytes for waiting in self._waiting.values()) > WAITING_BYTES_MAX
-            )
-            for partition, waiting in list(self._waiting.items()):
-                is_due = now_s - waiting.since_s >= info.batch_s or turn.stop.is_set()
-                if (
-                    is_full
-                    or is_due
-                    or turn.hurry.is_set()
-                    or len(waiting.messages) >= info.batch_records
-                ):
-                    self._write(partition, self._waiting.pop(partition).messages)
+            self._write_due(now_s)
             self._postponed.retry(self._writer, self._apply_on_error)
             self._note_ends()
             self._commit()
@@ -280,7 +267,24 @@ class _SinkFeeder:
                 if self._sink.owns_topic:
                     self._trim()
         for partition, waiting in self._waiting.items():
-            self._write(partition, waiting.messages)
+            self._write(partition, waiting.take(turn.clock.monotonic_s()))
+
+    def _write_due(self, now_s: float) -> None:
+        turn, info = self._turn, self._sink.info
+        is_full = sum(waiting.size_bytes for waiting in self._waiting.values()) > WAITING_BYTES_MAX
+        for partition, waiting in list(self._waiting.items()):
+            is_due = now_s - waiting.since_s >= info.batch_s or turn.stop.is_set()
+            is_due = is_due or is_full or turn.hurry.is_set()
+            if waiting.has_too_much:
+                log.warning(_IN_PARTS, self._sink.name, waiting.size_bytes >> 20, extra=RARELY)
+            elif not waiting.ready_count or not (
+                is_due or waiting.ready_count >= info.batch_records
+            ):
+                continue
+            messages = waiting.take(now_s)
+            if not waiting:
+                del self._waiting[partition]
+            self._write(partition, messages)
 
     def _is_moved(self) -> bool:
         """Whether there was a resync since the sink was opened."""
@@ -306,15 +310,16 @@ class _SinkFeeder:
 
     def _take(self, polled: Polled, now_s: float) -> None:
         for (_, partition), messages in polled.batches.items():
-            waiting = self._waiting.setdefault(partition, _Waiting(now_s))
-            waiting.messages += messages
-            waiting.size_bytes += sum(
-                map(len, filter(None, map(_VALUE, messages)))
-            ) + _MESSAGE_BYTES * len(messages)
+            if partition not in self._waiting:
+                self._waiting[partition] = WaitingRows(now_s, takes_answers=self._takes_answers)
+            self._waiting[partition].add(messages)
             claimed, last = self._commits[partition].claimed, messages[-1]
             if claimed is not None and last.offset() + 1 >= claimed:
                 self._update(partition, claimed=last.offset() + 1, checksum=checksum_of(last))
-        self._ends.update({partition: end for (_, partition), end in polled.ends.items()})
+        for (_, partition), end in polled.ends.items():
+            self._ends[partition] = end
+            if self._takes_answers and partition in self._waiting:
+                self._waiting[partition].note_end(end)
 
     def _write(self, partition: int, messages: Sequence[Any]) -> None:
         """Write messages in order, and set aside those that cannot be decoded or are refused."""
@@ -323,7 +328,9 @@ class _SinkFeeder:
         if self._referring:
             wanted = self._without_reset(wanted)
         index, base = 0, position_of(self._commits[partition].generation, 0)
-        while batch := wanted[index : index + limit]:
+        while index < len(wanted):
+            end = answer_end(wanted, index + limit) if self._takes_answers else index + limit
+            batch = wanted[index:end]
             rows, error = self._decoder.decode(batch, base)
             self._write_rows(partition, rows, batch[: len(rows)])
             index += len(rows)
@@ -361,7 +368,7 @@ class _SinkFeeder:
         else:
             self._replays.note_written(partition, messages)
             return
-        half = len(rows) // 2
+        half = middle_of(messages) if self._takes_answers else len(rows) // 2
         self._write_rows(partition, rows[:half], messages[:half])
         self._write_rows(partition, rows[half:], messages[half:])
 

@@ -100,6 +100,14 @@ class Outputs:
         """Rows for one partition, after all those of `add_to`. Only the last one is essential."""
         self._with_headers.append((topic, partition, rows, on_refused))
 
+    def add_header(self, topic: str, header: tuple[str, bytes], end: int | None = None) -> None:
+        """Append a header to those of a topic's rows that wait to be sent, up to the index `end`."""
+        rows, only = self._rows.get(topic, []), [header]
+        rows[:end] = [
+            (key, value, time_ms, [*headers, header] if headers else only, message)
+            for key, value, time_ms, headers, message in rows[:end]
+        ]
+
     def sign(self, topic: str, signature: bytes) -> None:
         """Append this signature to every value written to a repartition topic."""
         self._signatures[topic] = signature

@@ -40,6 +40,7 @@ from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .first_rows import FirstRows
 from .shares import JoinJobs, Shares
+from .sink_answers import SinkAnswers
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
@@ -138,6 +139,7 @@ class Task:
         self.pipeline.bind(self.time_arguments)
         self.shares.start()
         self._first_rows = FirstRows(self.pipeline)
+        self._sink_answers = SinkAnswers(around, self.pipeline, self.bind_rows)
         if (views := self.pipeline.views) is not None:
             views.filling = lambda: self.shares.incomplete if self.shares.is_filling else ()
         self.wall_timers = WallTimers(
@@ -305,6 +307,7 @@ class Task:
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
         self.shares.flush()
+        self._sink_answers.mark()
         self.outputs.end_parcel()
         if self.calls.stages:
             self.progress.marks.call_holds = self.calls.mark_holds()

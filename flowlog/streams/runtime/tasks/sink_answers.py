@@ -1,0 +1,54 @@
+"""Marks the answers of gathered views in the topics of their sinks; see `connectors/answer_marks.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, NamedTuple
+
+from flowlog.streams.connectors.answer_marks import GOES_ON, NEXT_COMMIT
+from flowlog.streams.operators.gathering.held_rows import HeldRows
+from flowlog.streams.runtime.steps.pipeline import Pipeline
+from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.topology.graph.nodes import Node, StoreNode
+
+BindRows = Callable[[StoreNode, Collection[Node]], Callable[[Sequence[Any]], None]]
+"""See `Task.bind_rows`."""
+
+
+class _Sink(NamedTuple):
+    """A sink's topic, its view's table, and the step between the two."""
+
+    topic: str
+    table: StoreNode
+    writer: Node
+
+
+class SinkAnswers:
+    """The sinks of one task that take whole answers.
+
+    Those whose topic has several partitions are left out: each partition is written by itself.
+    """
+
+    def __init__(self, around: Surroundings, pipeline: Pipeline, bind_rows: BindRows) -> None:
+        self._pipeline, self._bind_rows = pipeline, bind_rows
+        self._sinks = [
+            _Sink(sink.topic.name, sink.table, sink.node)
+            for sink in (around.topology.answer_sinks() if pipeline.views else ())
+            if sink.table and sink.node and around.partition_counts.get(sink.topic.name) == 1
+        ]
+
+    def mark(self) -> None:
+        """After a flush, mark the rows that the commit is about to send."""
+        for sink in self._sinks:
+            assert self._pipeline.views is not None, sink.topic
+            if (held := self._pipeline.views.held_rows_of(sink.table.name)) is not None:
+                self._mark(sink, held)
+
+    def _mark(self, sink: _Sink, held: HeldRows) -> None:
+        outputs = self._pipeline.outputs
+        if held.is_publishing:
+            outputs.add_header(sink.topic, NEXT_COMMIT)
+        elif outputs.has_rows(sink.topic):
+            outputs.add_header(sink.topic, GOES_ON, end=-1)
+        elif held.closing_row is not None:  # Only a row can tell the sink that the answer is whole.
+            self._bind_rows(sink.table, [sink.writer])([held.closing_row])
