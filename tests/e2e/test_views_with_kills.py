@@ -1,21 +1,28 @@
-"""A view with a join, a window and a group gives DuckDB's rows on real workers that are killed."""
+"""Views on real workers that are killed: they end with DuckDB's rows, and no read of a gathered one is false."""
 
+import threading
 import time
-from contextlib import ExitStack, closing, suppress
+from collections import Counter, defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from random import Random
 
 import msgspec
+import psycopg
 import pytest
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.frames.table_finding import find_tables
+from flowlog.testing.broker_process import BrokerProcess
+from tests.e2e.kafka_broker import single_node
 from tests.e2e.running_worker import producing, read_committed
-from tests.e2e.streams_chaos.rounds import DEADLINE_S, WORKER
+from tests.e2e.streams_chaos.rounds import BROKER, DEADLINE_S, WORKER
 from tests.e2e.test_recipes_with_kills import bootstrap  # noqa: F401
 from tests.e2e.worker_process import WorkerProcess
+from tests.servers.postgres import PostgresServer
 from tests.streams.arrivals import Sent, arranged
 from tests.views.in_time import GRACE_MS, batch_answer, counted
 from tests.waiting import wait_until
@@ -112,3 +119,146 @@ def test_a_view_in_time_through_kills(bootstrap, tmp_path, monkeypatch):  # noqa
             wait_until(
                 lambda part=part: workers[1].ask(f"/v1/tables/{part}") is not None, what=part
             )
+
+
+BANK = '''
+from dataclasses import dataclass
+import flowlog as fl
+
+@dataclass
+class Transfer:
+    payer: str
+    payee: str
+    cents: int
+
+app = fl.App("bank", partitions=4)
+app.topic("transfers", value=Transfer)
+balances = app.view("balances", """
+    with credits as (select payee as account, sum(cents) as cents from transfers group by all),
+         debits as (select payer as account, sum(cents) as cents from transfers group by all)
+    select coalesce(c.account, d.account) as account,
+           coalesce(c.cents, 0) - coalesce(d.cents, 0) as balance
+    from credits c full join debits d on c.account = d.account""")
+total = app.view("total", "select coalesce(sum(balance), 0) as total from balances")
+balances.to(fl.io.sql("URL", table="balances"))
+'''
+TRANSFERS_PER_S = 200
+ANSWERS_PER_ROUND = 15
+
+
+@contextmanager
+def steady_transfers(address):
+    """Send transfers between ten accounts during the block. It gets the balances that they lead to."""
+    balances, random, is_over = Counter(), Random(1), threading.Event()
+
+    def send():
+        with producing(address) as producer:
+            while not is_over.wait(1 / TRANSFERS_PER_S):
+                payer, payee = random.sample("abcdefghij", 2)
+                cents = random.randrange(1, 1_000_000)
+                transfer = {"payer": payer, "payee": payee, "cents": cents}
+                producer.produce("transfers", msgspec.json.encode(transfer), str(cents))
+                producer.poll(0)
+                balances.update({payer: -cents, payee: cents})
+
+    with ThreadPoolExecutor(1) as pool:
+        sending = pool.submit(send)
+        try:
+            yield balances
+        finally:
+            is_over.set()
+        sending.result()
+
+
+class Auditor:
+    """Reads the bank's books in three ways, and keeps each total that it finds."""
+
+    def __init__(self, workers, database):
+        self._workers, self._database, self._random = workers, database, Random(1)
+        self.totals = defaultdict(list)
+        self.answers = defaultdict(set)
+        """The different balances that it has seen."""
+
+    def read(self):
+        if found := self._ask("/v1/tables/total/all"):
+            self.totals["key"].append(int(found["value"]["total"]))
+        for way, balances in ("scan", self.scanned()), ("sink", self.stored()):
+            if balances:
+                self.totals[way].append(sum(balances.values()))
+                self.answers[way].add(frozenset(balances.items()))
+
+    def scanned(self):
+        """Each page may come from another worker. None if the scan has to begin again."""
+        balances, after = {}, ""
+        while page := self._ask(f"/v1/tables/balances?limit=3{after}"):
+            if "warnings" in page:
+                return None
+            rows = (entry["value"] for entry in page["entries"])
+            balances |= {row["account"]: int(row["balance"]) for row in rows}
+            if not page["next"]:
+                return balances
+            after = f"&after={page['next']}"
+        return None
+
+    def stored(self):
+        try:
+            return dict(self._database.execute("select account, balance from balances"))
+        except psycopg.errors.UndefinedTable:
+            return None
+
+    def read_new_answers(self):
+        """Go on until the scans and the sink have each shown many new answers."""
+        before = {way: len(self.answers[way]) for way in ("scan", "sink")}
+
+        def has_enough():
+            self.read()
+            return all(len(self.answers[way]) >= before[way] + ANSWERS_PER_ROUND for way in before)
+
+        wait_until(
+            has_enough,
+            what="new answers",
+            deadline_s=DEADLINE_S,
+            explain=lambda: [worker.log() for worker in self._workers],
+        )
+
+    def _ask(self, path):
+        worker = self._random.choice([one for one in self._workers if one.is_running])
+        return worker.ask(path + ("&" if "?" in path else "?") + "wait=0s")
+
+
+@pytest.mark.parametrize(
+    "broker_kind",
+    [
+        pytest.param(BrokerProcess, marks=pytest.mark.servers, id="flowlog"),
+        pytest.param(single_node, marks=pytest.mark.kafka, id="kafka"),
+    ],
+)
+def test_no_read_of_a_busy_bank_is_false_through_kills(broker_kind, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "broker").mkdir()
+    with ExitStack() as stack:
+        postgres = stack.enter_context(PostgresServer({"fsync": "off"}))
+        address = stack.enter_context(broker_kind(tmp_path / "broker", BROKER)).bootstrap
+        create_topic(Cluster(ClientSettings(bootstrap=address)), NewTopic("transfers", 4))
+        (tmp_path / "app.py").write_text(BANK.replace("URL", postgres.url))
+        workers = [WorkerProcess("app.py:app", address, tmp_path, name, WORKER) for name in "ab"]
+        for worker in workers:
+            stack.enter_context(closing(worker)).start()
+        auditor = Auditor(
+            workers, stack.enter_context(psycopg.connect(postgres.url, autocommit=True))
+        )
+        with steady_transfers(address) as balances:
+            auditor.read_new_answers()
+            for worker in workers:
+                worker.kill()
+                worker.lose_disk()
+                worker.start()
+                auditor.read_new_answers()
+        wait_until(
+            lambda: auditor.scanned() == auditor.stored() == dict(balances),
+            what="the last balances",
+            deadline_s=DEADLINE_S,
+        )
+    counts = {way: (sum(map(bool, found)), len(found)) for way, found in auditor.totals.items()}
+    print("false reads, and all reads:", counts)
+    assert {way: false for way, (false, _) in counts.items()} == {"key": 0, "scan": 0, "sink": 0}
