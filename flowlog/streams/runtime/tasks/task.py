@@ -27,7 +27,7 @@ from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
-from flowlog.streams.state.store import Store
+from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.progress import plan_input, plan_progress
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
@@ -40,6 +40,7 @@ from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .first_rows import FirstRows
 from .shares import JoinJobs, Shares
+from .sink_answers import SinkAnswers
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
@@ -138,6 +139,7 @@ class Task:
         self.pipeline.bind(self.time_arguments)
         self.shares.start()
         self._first_rows = FirstRows(self.pipeline)
+        self._sink_answers = SinkAnswers(around, self.pipeline, self.bind_rows)
         if (views := self.pipeline.views) is not None:
             views.filling = lambda: self.shares.incomplete if self.shares.is_filling else ()
         self.wall_timers = WallTimers(
@@ -165,6 +167,10 @@ class Task:
             views is None or views.has_answer(table)
         )
         return self.is_loaded and is_filled
+
+    def last_answer_of(self, table: str) -> StoreSnapshot | None:
+        """See `ViewsTask.last_answer_of`."""
+        return None if self.pipeline.views is None else self.pipeline.views.last_answer_of(table)
 
     # Work
 
@@ -301,6 +307,7 @@ class Task:
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
         self.shares.flush()
+        self._sink_answers.mark()
         self.outputs.end_parcel()
         if self.calls.stages:
             self.progress.marks.call_holds = self.calls.mark_holds()
