@@ -38,3 +38,8 @@ def test_each_remedy_names_commands_that_exist():
             for word in words.split():
                 command = command.get_command(click.Context(command), word)
                 assert command is not None, words
+
+
+def test_the_alert_on_a_hanging_transaction_advises_no_abort():
+    [remedy] = [alert.remedy for alert in ALERTS if alert.name == "FlowlogHangingTransaction"]
+    assert re.findall(r"flowlog txn ([a-z-]+)", remedy) == ["find-hanging"]
