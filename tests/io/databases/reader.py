@@ -50,10 +50,7 @@ class Reader:
         return chunk
 
     def until(self, is_done):
-        end_s = clock.monotonic() + 60
-        while not is_done():
-            assert clock.monotonic() < end_s, self.records[-5:]
-            self.step()
+        wait_until(is_done, deadline_s=60, step=self.step, explain=lambda: self.records[-5:])
 
     def copy(self):
         self.until(lambda: "snapshot" in self.positions)
