@@ -120,6 +120,16 @@ def test_a_rare_purchase_that_keeps_its_delay_finds_its_click(start, how, has_by
     assert results(live.run) == [0, 14, 28, 42]
 
 
+def test_one_punctual_purchase_does_not_make_the_next_delayed_one_late(start):
+    live = Live(start_all(start, joining("left")))
+    happened_by_written = {4: 0, 18: 18, 36: 32}
+    for second in live.seconds(40):
+        live.send(FIRST, second, second)
+        if (happened := happened_by_written.get(second)) is not None:
+            live.send(OTHER, happened, happened)
+    assert results(live.run) == [0, 18, 32]
+
+
 @pytest.mark.parametrize("has_by", [False, True])
 @pytest.mark.parametrize("restart_at", [None, 18, 22])
 def test_a_replay_that_pauses_finds_all_pairs(start, has_by, restart_at):
