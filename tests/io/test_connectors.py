@@ -163,11 +163,15 @@ def test_an_error_that_no_retry_mends_stops_the_worker(broker, tmp_path, error, 
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("uses_librdkafka", [False, True])
 @pytest.mark.parametrize("keeps_offsets", [True, False])
 def test_a_sink_writes_all_of_a_topic_that_is_made_again_during_a_write(
-    broker, tmp_path, keeps_offsets
+    broker, tmp_path, monkeypatch, keeps_offsets, uses_librdkafka
 ):
-    name, cluster = f"again-{keeps_offsets}", Cluster(ClientSettings(bootstrap=broker.bootstrap))
+    if uses_librdkafka:  # With it, only the sink's own check notices the new topic.
+        monkeypatch.setenv("FLOWLOG_TRANSPORT", "librdkafka")
+    name = f"again-{keeps_offsets}-{uses_librdkafka}"
+    cluster = Cluster(ClientSettings(bootstrap=broker.bootstrap))
     written, offsets = [], defaultdict(dict)
 
     def make_topic(numbers):
