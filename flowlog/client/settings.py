@@ -145,7 +145,7 @@ class ClientSettings:
     pin: ClusterPin | None = field(default=None, compare=False)
     """See `pinned`."""
     stored_tables: tuple[StoredTable, ...] = ()
-    """Those of a data folder on which no worker runs."""
+    """The tables of a data folder on which no worker runs."""
 
     def __repr__(self) -> str:
         return f"ClientSettings({self.bootstrap!r}, {without_secrets(self.properties)})"

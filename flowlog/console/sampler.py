@@ -22,7 +22,7 @@ from .sample import Sample, take_sample
 log: Final = logging.getLogger("flowlog.console")
 
 IDLE_S: Final = 600.0
-"""It stops this long after the last request."""
+"""Sampling stops this long after the last request."""
 FIRST_RATE_S: Final = 1.0
 REST: Final = 4
 """A pause is at least so many times as long as its sample took, up to `REST_MAX_S`."""

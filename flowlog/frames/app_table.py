@@ -41,7 +41,7 @@ class AppTable(Source):
         """Whether it has all rows."""
         self._requests, self._stack, self._watch = requests, stack, watch
         self._filters: list[RowFilter] | None = None
-        """Those whose rows it has."""
+        """The filters whose rows have been fetched."""
         self._lock = threading.Lock()
         limit = SAMPLE_ROWS // requests.listed.get("partition_count", 1) + 1
         self._copy = self._sample = self._fetch([RowFilter(limit=limit)])

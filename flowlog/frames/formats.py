@@ -35,7 +35,10 @@ The last three are for exports, which look at each record by itself: "raw" is JS
 "framed" names a schema, and "any" is one of those or a MessagePack object.
 """
 Decode = Callable[[bytes], Any]
-"""It gives dicts, lists and scalars, or `DELETED`. It may raise anything for other bytes."""
+"""A function that decodes bytes to dicts, lists and scalars, or to `DELETED`.
+
+It may raise any exception for bytes in another format.
+"""
 
 READS_JSON: Final = ("json", "registry", "any", "raw")
 READS_SCHEMAS: Final = ("json", "registry", "any", "framed")

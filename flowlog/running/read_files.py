@@ -33,7 +33,7 @@ _SETTINGS_FOLDERS: Final = "/etc/", "/usr/", os.path.expanduser("~/.")
 """Where libraries look for their own settings, credentials and caches."""
 _WRITING: Final = os.O_WRONLY | os.O_RDWR
 _WRITTEN: Final = "written"
-"""It is stored in place of a digest."""
+"""The marker that is stored in place of a digest for a file that the app writes."""
 HASHED_BYTES_MAX: Final = 16 << 20
 PATHS_MAX: Final = 200
 """Code that opens more files takes them for data, and each run would have to read them all."""

@@ -37,7 +37,7 @@ from flowlog.streams.topology.topology import Topology
 log: Final = logging.getLogger("flowlog.run")
 
 WHOLE_INPUT: Final = "whole-input"
-"""It stands for the topic's id in a sink's id, which the targets store."""
+"""The placeholder for the topic's id within a sink's id. The targets store that sink id."""
 _KEEP_STATE: Final = "give the run a data folder (--data DIR), so that it writes only what is new"
 
 

@@ -154,7 +154,7 @@ class TypeFinder:
         self.fields: dict[str, TypeFinder] = {}
         self.item: TypeFinder | None = None
         self.date_orders = set(DATE_ORDERS)
-        """Those that fit all dates."""
+        """The date orders that fit all dates so far."""
 
     # Taking values
 

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 RANDOM_BYTES: Final = 12
 RANDOM_LENGTH: Final = 16
-"""Those bytes in base64."""
+"""The length of `RANDOM_BYTES` bytes in base64."""
 ANSWER_S: Final = 2.0
 POLL_S: Final = 0.05
 

@@ -19,7 +19,7 @@ from flowlog.wire import messages
 DESCRIBE_CLUSTER: Final = 60
 INHERITED_BYTES: Final = 9
 INHERITED_LENGTH: Final = 12
-"""Those bytes in base64."""
+"""The length of `INHERITED_BYTES` bytes in base64."""
 
 
 def successor_id(cluster_id: str, recovery: bytes) -> str:

@@ -54,7 +54,7 @@ class Dialer:
         self._tls, self.login, self._token = pin.credentials
         self._client_id = str(settings.properties.get("client.id", CLIENT_ID))
         self._known: set[Address] = set()
-        """Those that have accepted our security protocol."""
+        """The addresses that have accepted our security protocol."""
         timeout_ms = FETCH_TIMEOUT_MS if timeout_s is None else round(1000 * timeout_s)
         timeout_ms = settings.number("socket.timeout.ms", timeout_ms)
         self.timeout_s = timeout_ms / 1000

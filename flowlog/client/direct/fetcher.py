@@ -44,7 +44,10 @@ class Fetched(Generic[T]):
     """The last stable offsets of the partitions that are delivered up to there. Each is reported
     once, and again after a seek or a resume."""
     jumps: list[Jump] = field(default_factory=list)
-    """They happened before these records. The caller must report them: records may be lost."""
+    """The jumps that happened before these records.
+
+    The caller must report them, because records may be lost.
+    """
     errors: list[ClientError] = field(default_factory=list)
     """Errors that may pass, such as a missing topic. The fetcher keeps trying."""
 

@@ -124,7 +124,7 @@ class Fetching:
     ) -> None:
         self.jumps: list[Jump] = []
         self.errors: list[ClientError] = []
-        """Those that may pass. The owner empties both lists."""
+        """The errors that may be temporary. The owner empties both this list and `jumps`."""
         self.poll_ms = 0
         """How long the owner's current poll may wait."""
         self._brokers, self._cursors, self._limits, self._reset = brokers, cursors, limits, reset

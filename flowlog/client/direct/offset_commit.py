@@ -113,7 +113,7 @@ def offsets_request(group: str, parts: Iterable[TopicPart], *, is_stable: bool =
 
 
 def entries_in(response: Any) -> Iterator[OffsetEntry]:
-    """Those of an OffsetFetch response, or of one of its groups."""
+    """Yield the offset entries of an OffsetFetch response, or of one of its groups."""
     for topic in response.topics:
         for row in topic.partitions:
             metadata = row.metadata.removesuffix("\0") if row.metadata else None

@@ -131,7 +131,7 @@ class Producer:
     _window = IN_FLIGHT_MAX
 
     def __init__(self, brokers: Brokers, *, delivery_timeout_s: float = inf) -> None:
-        """It gets its id when it has the first batch."""
+        """Set up a producer without an id. It gets one when it has its first batch."""
         self.brokers = brokers
         self.error: ClientError | None = None
         """Why it has failed. It then sends nothing until `reset`."""

@@ -286,9 +286,9 @@ class Dialect(ABC):
 
     @abstractmethod
     def stored_keys(self, connection: Connection, keys: Sequence[Row]) -> set[Row]:
-        """Those of the keys that the table has, as `comparable` gives them. Call it after `columns`.
+        """Return the given keys that the table has, in the form that `comparable` gives them.
 
-        A stored key that only a collation finds equal does not count.
+        Call it after `columns`. A stored key that only a collation finds equal does not count.
         """
 
     def created_columns(self, connection: Connection) -> Collection[str]:

@@ -27,7 +27,10 @@ FORMAT_MARK: Final = "flowlog format 2"
 Its number is one more than the count of `row_counts`, or 0 if that is unknown. Earlier releases ignore it.
 """
 REMOVED_MARK: Final = "flowlog removed a sink"
-"""It stands in for that sink's offsets where they tell other sinks about the table's rows."""
+"""The mark that a removed sink leaves behind.
+
+It stands in for that sink's offsets where they tell other sinks about the table's rows.
+"""
 _COLUMN: Final = "column "
 _OF_COLUMNS: Final = -2
 

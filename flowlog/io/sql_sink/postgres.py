@@ -59,7 +59,10 @@ _ATTRIBUTES: Final = """
 SELECT attname, atttypid, atttypmod, attnotnull, atthasdef, attidentity, attcollation FROM pg_attribute
 WHERE attrelid = to_regclass(%s) AND attnum > 0
 """
-"""It shows a change of the columns, and is much cheaper to plan than `_COLUMNS`."""
+"""A query that shows whether the columns have changed.
+
+It is much cheaper to plan than `_COLUMNS`.
+"""
 _UNIQUE_INDEXES: Final = """
 SELECT ARRAY(
         SELECT attname::text FROM generate_series(0, indnkeyatts - 1) AS place

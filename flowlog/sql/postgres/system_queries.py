@@ -46,7 +46,7 @@ class SystemQuery(NamedTuple):
 
     text: str
     columns_condition: str = "true"
-    """It holds for each topic or table whose columns can be part of the answer."""
+    """A condition that holds for each topic or table whose columns can be part of the answer."""
     reads_tables: bool = True
 
 

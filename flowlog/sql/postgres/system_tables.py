@@ -264,7 +264,7 @@ def _relations(places: list[tuple[str, str]], topic_schema: str) -> list[tuple[A
     taken: set[int] = set()
 
     def oid(*names: str) -> int:
-        """It follows from the name, since a client passes it from one statement to the next."""
+        """Derive an OID from the name, since a client passes it from one statement to the next."""
         number = _FIRST_OID + (zlib.crc32(quoted(*names).encode()) >> 2)
         while number in taken:
             number += 1

@@ -46,7 +46,10 @@ class PgType:
     read_text: Callable[[str], Any] = str
     read_binary: Callable[[bytes], Any] = bytes.decode
     example: Any = "1"
-    """It stands for a parameter while a statement is described. NULL would change types."""
+    """The value that stands in for a parameter while a statement is described.
+
+    NULL cannot serve, because it would change the types.
+    """
     element: PgType | None = None
 
 

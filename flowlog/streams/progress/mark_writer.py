@@ -79,7 +79,10 @@ class MarkWriter:
         )
         """The topics whose marks also say how far the task has read its input."""
         self.retimed: dict[str, int] = {}
-        """Those of them whose records get other times from a step, with the time of the last one."""
+        """The `progress_topics` whose records get other times from a step.
+
+        Each maps to the time of its last record.
+        """
         self.understated: set[str] = set()
         """The topics whose last mark was a joint one that said less than the task could."""
         self._plan, self._upstream, self._time = plan, upstream, time

@@ -49,9 +49,12 @@ BUSY: Final = 0
 IDLE: Final = 1
 """Its input is silent, so it is not waited for."""
 HOLDING: Final = 3
-"""It is idle, but holds results back: stream time must not pass them."""
+"""The writer is idle, but holds results back. Stream time must not pass them."""
 FILTERING: Final = 5
-"""It has input, but has sent none of it for the whole `wait`. The timestamp is its input's time."""
+"""The writer has input, but has sent none of it for the whole `wait`.
+
+The mark's timestamp is the time of that input.
+"""
 
 UNKNOWN_WRITER: Final = 2**16 - 1
 """The writer of records without a signature."""

@@ -33,7 +33,7 @@ class Producers:
         self.send_only_useless = False
         """Whether the last records that the task has processed were of no use for time."""
         self.writable_s = -inf
-        """They may not have been able to write before this moment; see `Failover`."""
+        """The moment before which the producers may have been unable to write; see `Failover`."""
         self.own_steps_s = inf
         """The app's steps that write the topic have sent the results of all input up to this moment."""
         self.delay_s = 0.0

@@ -35,7 +35,7 @@ _LEADER_FAILED: Final = (
 STOCK_BYTES: Final = 4 << 20
 """A slow worker buffers about this much of each partition, or `BATCH_RECORDS` if that is less."""
 STOCK_S: Final = 3.0
-"""It buffers at least this many seconds of work, because the client is slow to resume."""
+"""A worker buffers at least this many seconds of work, because the client is slow to resume."""
 MESSAGE_BYTES: Final = 200
 """What a buffered message takes beside its key, value and headers."""
 KEPT_BYTES: Final = 128 << 10
@@ -71,7 +71,10 @@ class Intake:
         """Of the messages that the version guard holds."""
         self._load_ends: dict[TopicPart, int] = {}
         self._failovers: dict[TopicPart, Failover] = {}
-        """They outlast their tasks, which a failed broker often makes start again."""
+        """The failover state of each partition.
+
+        It outlasts the partition's task, because a failed broker often makes tasks start again.
+        """
         self._next_sample_s = self._next_ask_s = self._next_check_s = 0.0
         self._role = links.guard.role
         """As of the last samples: another role has other limits."""

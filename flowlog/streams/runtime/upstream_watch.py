@@ -57,7 +57,7 @@ class _RemoteInput:
         self.committed_s = inf
         """When this commit was first seen. Those that change nothing for readers count as one."""
         self.asked_s = -inf
-        """It was still the last commit at this time."""
+        """The time at which this commit was known to be still the last one."""
 
 
 class UpstreamWatch:
@@ -78,7 +78,7 @@ class UpstreamWatch:
             for topic in (*self._repartitions, *self._writers)
         }
         self.local_parts: list[TopicPart] = []
-        """Those that this worker reads, and whose ends matter to a reader."""
+        """The partitions that this worker reads, and whose ends matter to a reader."""
         self._remote = defaultdict[TopicPart, _RemoteInput](_RemoteInput)
         self._remote_parts: list[TopicPart] = []
         self._running: set[TaskId] = set()

@@ -39,7 +39,7 @@ class Trait(IntFlag):
     TAKES_FLOAT = 8
     TAKES_STR = 16
     IS_UNUSED = 32
-    """It is checked, but not kept."""
+    """The value is checked, but not kept."""
     HAS_ONLY_FIELDS = 64
     """The fallback gets an object with further attributes, and JSON with other members than its encoding."""
     IS_STAND_IN = 128

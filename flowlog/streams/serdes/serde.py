@@ -52,7 +52,7 @@ class Serde(Generic[T]):
     schema_type: Callable[[], DataType] | None = None
     """Gives the type of the format's own schema, which may say more than `type`."""
     options: Mapping[str, Any] | None = None
-    """Those of its format that a reader without this serde needs."""
+    """The options of the format that a reader needs if it does not have this serde."""
     key_names: tuple[str, ...] | None = None
     """For keys that repeat fields of their rows, those fields. Sinks keep both in one column."""
     is_own: bool = False

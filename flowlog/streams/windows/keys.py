@@ -35,7 +35,10 @@ WAITING: Final = 0x80
 NEW_ROWS: Final = b"\x3fflowlog"
 """In place of a key's first time, it marks the rows of `session_log` and `panes`. To 0.2.0 they are visible."""
 UNREADABLE: Final = b"\xc1\xff"
-"""It begins the values of these rows in the changelog: no text, number, JSON or msgpack does."""
+"""The prefix of the changelog values of the rows that `NEW_ROWS` marks.
+
+No text, number, JSON or msgpack begins with it.
+"""
 WINDOWS_END: Final = NEW_ROWS
 """The exclusive upper bound of the keys of visible windows."""
 HIDDEN_BEGIN: Final = bytes([HIDDEN])

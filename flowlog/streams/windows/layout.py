@@ -49,7 +49,7 @@ from .panes import CURSOR_KEY, PREFIX_BYTES
 from .session_log import SessionLog
 
 _FAILING_FORMATS: Final = ("json", "agg", "int", "float", "str")
-"""Those in which no state begins with `UNREADABLE`."""
+"""The state formats in which no state begins with `UNREADABLE`."""
 
 
 def window_layout(window: WindowKind, state_format: str = "") -> StoreLayout:

@@ -35,7 +35,10 @@ _PARSERS: Final[dict[str, Callable[[str], object]]] = {
     "time": spellings.time_of,
     "date": lambda cell: spellings.date_readings(str(int(cell)))[ANY],
 }
-"""They take cells that inference does not, such as `yes`, `9:30` and `20260325`."""
+"""The parsers for columns of a declared kind.
+
+They accept cells that inference does not, such as `yes`, `9:30` and `20260325`.
+"""
 _DATES: Final = "date", "datetime"
 _ISO_DAY: Final = re.compile(r"\d{4}-\d\d-\d\d(?! )")
 

@@ -117,7 +117,7 @@ def convert(value: Value, kind: str) -> Value:
 
 
 def _cast_integer(value: Value, kind: str) -> Value:
-    """It stays a literal, which some functions need."""
+    """Cast an integer literal so that it stays a literal, which some functions need."""
     return replace(_cast(value, kind), constant=value.constant if kind != "text" else None)
 
 

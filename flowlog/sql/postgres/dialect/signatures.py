@@ -362,7 +362,7 @@ def _average(call: Aggregate, value: Value) -> Value:
 
 
 def _correlation(call: Aggregate, first: Value, second: Value) -> Value:
-    """It is null where DuckDB gives NaN, as for a single row."""
+    """Translate `corr`. The result is null where DuckDB gives NaN, as for a single row."""
     return first.with_sql(f"nullif({call('corr', f'{first.sql}, {second.sql}')}, 'nan'::double)")
 
 

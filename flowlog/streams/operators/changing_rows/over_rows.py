@@ -154,7 +154,7 @@ class OverRows(SortedRows):
         self._results = NetChanges()
         self._change_count = 0
         self._page_rows = 0
-        """It doubles while a sweep goes on."""
+        """The number of rows to try for a sweep's next page. It doubles while the sweep goes on."""
         marks = store.scan(WAITING, None)
         self._marked_keys = dict.fromkeys(
             leading_key(row_key[len(WAITING) :]) for row_key, _ in marks

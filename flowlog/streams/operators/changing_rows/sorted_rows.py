@@ -106,9 +106,9 @@ class SortedRows(Operator):
         self._pending: dict[bytes, Counted] = {}
         """What the next flush writes, by its key in the store. A count of 0 deletes."""
         self._new: set[bytes] = set()
-        """Those of these keys that the store does not have."""
+        """The keys in `_pending` that the store does not have."""
         self._changed_heads: dict[bytes, _Head] = {}
-        """They have entries that the store lacks, and so are neither shortened nor evicted."""
+        """The heads with entries that the store lacks. They are neither shortened nor evicted."""
         self._beyond_heads: dict[bytes, dict[bytes, Counted]] = {}
         """By list, the other entries that the store lacks."""
         self._names_beyond_heads: dict[bytes, list[bytes]] = {}

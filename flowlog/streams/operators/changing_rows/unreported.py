@@ -77,7 +77,10 @@ class UnreportedFailures(SortedRows):
             prefix = list_of(leading_key(row_key))
             self._ages[prefix, row_key[len(prefix) :]] = _Age()
         self._retracted: set[Place] = set()
-        """They keep their age until the flush, because the identity's next row may fail too."""
+        """The places whose failures have been retracted.
+
+        They keep their age until the flush, because the identity's next row may fail too.
+        """
 
     @property
     def oldest_commit(self) -> int:

@@ -42,7 +42,7 @@ class Hold(IntEnum):
     """What a view's table shows, given the rows that are held for it."""
 
     NONE = 0
-    """It shows the latest answer."""
+    """The table shows the latest answer."""
     EARLIER_ANSWER = 1
     MIXED_ANSWERS = 2
     """Some held rows have been published. Each row is true, but a scan would mix two answers."""

@@ -64,7 +64,7 @@ class ParkedRecords:
         """`writes`: the schedule's. `serde`: of the step's input; None if its type is not known."""
         self._store, self._writes, self._serde, self._may_park = store, writes, serde, may_park
         self._records: Sequence[Record] = ()
-        """Those that are stored."""
+        """The parked records that are in the store."""
 
     def load(self) -> tuple[list[Record], list[Record]]:
         """What `replace` was last given."""

@@ -411,7 +411,10 @@ class SinkReplays:
                 return generation
 
     def _reservations(self) -> list[SinkReplay]:
-        """Those that have won their generation, for this worker's partitions; oldest first."""
+        """Return the replays that have won their generation, oldest first.
+
+        Only replays of this worker's partitions are included.
+        """
         moves = self._events.moves_of(self._sink.name, self._topic, self._topic_id)
         first = {move.generation: move for move in reversed(moves)}
         won = (move for _, move in sorted(first.items()) if isinstance(move, SinkReplay))

@@ -162,7 +162,10 @@ class _SinkFeeder:
         self._ends: dict[int, int] = {}
         """Of the partitions that are read to their end, and whose end is not committed yet."""
         self._behind = set(self._partitions)
-        """Those that have not been written to their end. An idle one shows nothing of the target."""
+        """The partitions that have not been written to their end.
+
+        An idle partition shows nothing about the target.
+        """
 
     def run(self) -> Work:
         """Write until the turn is over, or until the target has been moved or restored."""

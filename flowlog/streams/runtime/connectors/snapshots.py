@@ -133,7 +133,10 @@ class _Uses:
             for source in sources
             if source.name in joined and not source.info.is_endless
         }
-        """They wait for the `leading` ones. An endless source might miss records meanwhile."""
+        """The names of the sources that wait for the `leading` ones.
+
+        An endless source does not wait, because it might miss records meanwhile.
+        """
         self.leading = computed - joined
 
     def warn_of_older_records(self, source: DeclaredSource) -> None:

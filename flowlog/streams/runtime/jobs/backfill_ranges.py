@@ -227,7 +227,10 @@ class Backfills(Share):
                 yield replace(backfill, targets=names)
 
     def _ranges_of(self, new: Sequence[Backfill]) -> Iterator[Backfill]:
-        """They name topics and partitions as dead letters do, and so outlast a repartitioning."""
+        """Yield the ranges of the new backfills.
+
+        They name topics and partitions as dead letters do, and so outlast a repartitioning.
+        """
         task = self.task
         for backfill in new:
             source = self._sources[backfill.topic]

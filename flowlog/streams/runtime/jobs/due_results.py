@@ -34,7 +34,7 @@ class DueShare(Share):
         self._last = {due.step: due for due in last}
         """Until the task has its steps."""
         self.stages: list[OperatorStage] = []
-        """Those with results left, as of the last `follow`."""
+        """The stages with results left to emit, as of the last `follow`."""
 
     def held_times(self) -> Mapping[Node, int]:
         """A step whose time trails the task's must not pass the results that are still to come."""

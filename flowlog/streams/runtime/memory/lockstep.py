@@ -113,7 +113,7 @@ class LockstepWorker:
         self.tables = LocalTables(self)
         self.input_end = InputEnd()
         self.counters = Counters()
-        """Those of the last session."""
+        """The counters of the last session."""
         self._app = _App(topology.app, topology, partitions)
         self._stores: dict[tuple[str, int], MemoryStore] = defaultdict(MemoryStore)
         self._transport = _Transport(self.cluster)

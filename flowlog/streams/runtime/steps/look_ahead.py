@@ -40,7 +40,10 @@ MESSAGES_MAX: Final = 10_000
 BYTES_MAX: Final = 16 << 20
 """A task looks so far beyond its first unfinished message, by their count and their size."""
 QUEUED: Final = 256
-"""It looks further while fewer calls than this wait for a place, or than four for each place."""
+"""A task looks further ahead while fewer calls than this wait for a place.
+
+It also does so while fewer than four calls wait for each place.
+"""
 
 
 @dataclass(slots=True)

@@ -66,7 +66,7 @@ class OldRecords:
         self._writers = {topic.name: node for node, topic in sub_topology.destinations.items()}
 
     def without_old(self, node: Node, rows: list[Any], side: int) -> list[Any]:
-        """Those of a step's rows that it may take."""
+        """Return the rows that a step may take, leaving out the old records of erased keys."""
         if not (keys := self._erased.by_store.get(node.name)) or not node.has_store:
             return rows
         if (facts := node.rows) and side not in facts.record_sides:

@@ -121,7 +121,7 @@ class ViewsTask:
             view.last_answer = None  # The snapshot ends with its last reader.
 
     def held_rows_of(self, table: str) -> HeldRows | None:
-        """Those of a view's table; None if a rebuild leaves the view out."""
+        """Return the rows held for a view's table, or None if a rebuild leaves the view out."""
         view = self._views.get(table)
         return None if view is None else view.held
 

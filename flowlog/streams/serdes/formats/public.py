@@ -213,7 +213,10 @@ def _is_row(described: DataType) -> bool:
 
 
 def _to_json(value: Any) -> bytes:
-    """It raises for a class that JSON cannot hold, and queries then show the bytes."""
+    """Encode a value as JSON for queries.
+
+    It raises for a class that JSON cannot hold, and queries then show the bytes.
+    """
     if is_further_class(type(value)):  # Readers expect the bytes of its own serde.
         raise TypeError(f"a {type(value).__name__} is shown as its bytes")
     return json_serde(type(value)).encode(value)

@@ -42,7 +42,10 @@ def add_internal_topics(app: Compilation) -> None:
 
 
 def _repartition_topics(part: SubTopology, readers: Mapping[Node, Node]) -> Iterator[InternalTopic]:
-    """They are partitioned like the topics that are read with them, or else like their sources."""
+    """Yield the repartition topics that a sub-topology reads.
+
+    They are partitioned like the topics that are read with them, or else like their sources.
+    """
     if part.channels:
         yield InternalTopic(part.topics[0], "repartition", REPARTITION_CONFIG, (), partitions=1)
         return

@@ -20,11 +20,11 @@ class TimeFacts(NamedTuple):
     """How a step's results depend on time."""
 
     has_windows: bool = False
-    """It folds or joins in windows, which close as its time advances."""
+    """Whether the step folds or joins in windows, which close as its time advances."""
     has_timers: bool = False
     """A function sets timers that fire by stream time."""
     holds_rows: bool = False
-    """It keeps records or updates until stream time has come far enough."""
+    """Whether the step keeps records or updates until stream time has come far enough."""
     emits_updates_at_once: bool = False
     """Although it waits for time, each commit emits all its changes."""
     measures_gaps: bool = False
@@ -32,17 +32,23 @@ class TimeFacts(NamedTuple):
     forgets_windows: bool = False
     """Its rows belong to the windows of an earlier step, and go when those expire."""
     keeps_latest: bool = False
-    """It keeps the value with the greatest time, which a wrong time would be forever."""
+    """Whether the step keeps the value with the greatest time.
+
+    A wrong time could stay the greatest forever.
+    """
     own_delay_ms: int | None = None
     """How long it may hold a result back; None if it emits at once."""
     backdates_ms: int = 0
-    """It is known to date a result up to so much before its input."""
+    """The most by which the step is known to date a result before its input."""
     lateness_ms: int | None = None
     """The grace by which it judges whether a record is late, if it has windows or sorts."""
     missed_after_ms: int | None = None
     """A record that is not late, but so far behind its time, may change results that it has emitted."""
     keeps_partners: bool = False
-    """It keeps rows for later records to pair with, and no result waits for it to forget them."""
+    """Whether the step keeps rows for later records to pair with.
+
+    No result waits for the step to forget these rows.
+    """
     groups_own_hops: bool = False
     """Its records are hopping windows like its own; see `regrouped_windows`."""
     has_wall_timers: bool = False
@@ -127,15 +133,18 @@ class RowFacts(NamedTuple):
     """The facts of a step that takes or emits changing rows; see `api/row_steps.py`."""
 
     only_grows: bool = False
-    """It never retracts a row."""
+    """Whether the step never retracts a row."""
     keeps_records: bool = False
-    """It turns records into rows that no table has."""
+    """Whether the step turns records into rows that no table has."""
     record_sides: tuple[int, ...] = ()
     """For a store, the inputs whose rows are records, which it can erase by key."""
     is_total: bool = False
-    """It folds all rows into one group, and so has nothing under a key to erase."""
+    """Whether the step folds all rows into one group, and so has nothing under a key to erase."""
     repeated_functions: Sequence[Callable[..., Any]] = ()
-    """Those that are called again to retract a row; for a store, also on the way to it."""
+    """The functions that are called again to retract a row.
+
+    For a store, they include the functions on the way to it.
+    """
     split_identity: Callable[[bytes], Sequence[bytes | None]] | None = None
     """From the identity of a row that it emits to that in each input; None if they are the same."""
     pair_serde: Callable[[], Serde[Any]] | None = None
