@@ -129,7 +129,7 @@ class TimeWriter(CodeWriter):
         is_ahead, mark = self._name_for("is_ahead"), self._constant("ahead_header", AHEAD_HEADER)
         self._line(f"{is_ahead} = {cursor.is_ahead or False}")
         self._open(f"if headers and {mark} in headers:")
-        self._line(f"headers = [one for one in headers if one != {mark}] or None")
+        self._line(f"headers = [header for header in headers if header != {mark}] or None")
         self._line(f"{is_ahead} = {self._ahead_check(None)}.is_beyond({cursor.time})")
         self._close()
         return replace(cursor, is_ahead=is_ahead)
