@@ -24,30 +24,18 @@ SLOW_BUDGET_S = 180
 SLOW_TIMEOUT_S = 600
 SUITE_MARKERS = {"thorough", "kafka", "servers", "browser"}
 
-ONLY_IN_A_RELEASE = {
-    "they have no small size": (
-        "*_in_a_long_run",
-        "*::test_ten_thousand_commands*",
-        "*::test_the_whole_year_*",
-        "*::test_the_year_gives_*",
-        "*_twenty_kills",
-        "*_twenty_edits_*",
-        "*::test_many_kills_*",
-        "*::test_a_shop_goes_through_ten_changes_*",
-    ),
-    "they need a bug to show by chance, which may not happen under load or with fixed examples": (
-        "tests/e2e/test_cluster_faults.py::test_each_fault_*",
-        "tests/e2e/test_cluster_faults.py::test_*a_power_cut_*",
-        "tests/e2e/test_cluster_faults.py::test_delayed_requests_break_*",
-        "tests/broker/*::test_a_planted_bug_is_found",
-        "tests/broker/*::test_a_last_stable_offset_that_passes_*",
-    ),
-    "no script installs what they need": (
-        "tests/e2e/test_mixed_cluster.py::*",
-        "*::test_superset_*",
-    ),
-}
-"""Slow functions that get no numbered turn, by the reason."""
+BY_CHANCE = (
+    "tests/e2e/test_cluster_faults.py::test_each_fault_*",
+    "tests/e2e/test_cluster_faults.py::test_*a_power_cut_*",
+    "tests/e2e/test_cluster_faults.py::test_delayed_requests_break_*",
+    "tests/broker/*::test_a_planted_bug_is_found",
+    "tests/broker/*::test_a_last_stable_offset_that_passes_*",
+)
+"""Slow functions that need a bug to show, which may not happen under load or with fixed examples.
+
+They must run in a numbered turn, and must also find their bug in a release."""
+ONLY_IN_A_RELEASE = "tests/e2e/test_mixed_cluster.py::*", "*::test_superset_*"
+"""Slow functions that get no numbered turn, because no script installs what they need."""
 
 
 def pytest_addoption(parser):
@@ -65,6 +53,10 @@ def pytest_configure(config):
 
 def function_of(item):
     return item.nodeid.partition("[")[0]
+
+
+def matches(function, patterns):
+    return any(fnmatchcase(function, pattern) for pattern in patterns)
 
 
 def stable_hash(text):
@@ -117,6 +109,11 @@ class Turn:
             functions[function_of(item)].append(item)
             if is_slow(item) and not self.is_release:
                 item.add_marker(pytest.mark.timeout(stretched(SLOW_TIMEOUT_S)), append=False)
+                if matches(function_of(item), BY_CHANCE):
+                    misses = AssertionError, pytest.fail.Exception
+                    item.add_marker(
+                        pytest.mark.xfail(reason="by chance", raises=misses, strict=False)
+                    )
         reasons = {}
         for cases in functions.values():
             reasons.update(self.slow_cases_left_out(cases))
@@ -139,9 +136,8 @@ class Turn:
     def why_not_now(self, function):
         if self.is_release:
             return None
-        for reason, patterns in ONLY_IN_A_RELEASE.items():
-            if any(fnmatchcase(function, pattern) for pattern in patterns):
-                return reason
+        if matches(function, ONLY_IN_A_RELEASE):
+            return "no script installs what they need"
         if stable_hash(function) % SLOW_TURNS != int(self.name) % SLOW_TURNS:
             return "they are slow, and their function has another turn"
         return None
