@@ -145,10 +145,15 @@ class BusyRun(against_duckdb.Run):
             simulation.cluster.create_topic(PROBES, 1)
             self._simulate(simulation, app)
             history = History(self, simulation.cluster)
-            plans = app.topology().view_plans
+            plans = simulation.sessions()[-1].topology.view_plans
+            is_flawed = any(plan.flaw for plan in plans.values()) and not self.partitioned
             for name in self.views:
                 if name not in tables:
                     history.check_stream(name)
+                elif (
+                    is_flawed and name == list(self.views)[-1]
+                ):  # It reads a stored, partitioned view.
+                    history.check_end(name)
                 elif name in plans and plans[name].is_gathered:
                     history.check_answers(name)
                 else:
@@ -255,7 +260,7 @@ class History:
 
     def check_answers(self, view: str) -> None:
         """The whole table is one answer after each commit, unless scans wait. Answers only advance."""
-        possible, table = {(0, 0)}, Counter()
+        possible = {(0, 0)}
         for place, probe, table in self._commits(view):
             later = [
                 (count, time_index)
@@ -269,22 +274,23 @@ class History:
             possible = {point for point in later if self._answer(view, *point) == table}
             if not possible:
                 raise FalseAnswerError(f"commit {place} of {view} is no answer: {table}")
-        self._check_end(view, table)
+        self.check_end(view)
 
     def check_rows(self, view: str) -> None:
         """Each row of a partitioned view belongs to some answer."""
-        table = Counter()
-        for place, probe, table in self._commits(view):  # noqa: B007  # The last one is the result.
+        for place, probe, _ in self._commits(view):
             counts, time_count = range(self._counts[place], -1, -1), self._time_count(probe)
             self._check_published(view, probe, [(x, y) for x in counts for y in range(time_count)])
-        self._check_end(view, table)
+        self.check_end(view)
 
     def _check_published(self, view: str, probe: Probe, points) -> None:
         for _, row in probe.rows[view]:
             if row and not any(row in self._answer(view, *point) for point in points):
                 raise FalseAnswerError(f"{view} has published {row}, which never was true")
 
-    def _check_end(self, view: str, table: Counter) -> None:
+    def check_end(self, view: str) -> None:
+        """The table and its output have the last answer."""
+        table = [Counter(), *(rows for _, _, rows in self._commits(view))][-1]
         wanted = self._answer(view, len(self._records), len(self._times) - 1)
         assert table == wanted, f"{view} lacks {wanted - table}, and has {table - wanted} too"
         published = {
