@@ -1,5 +1,6 @@
 """An app keeps its state when its offsets expire, a store is damaged, or commits have little room."""
 
+import json
 import struct
 from base64 import b64encode
 from contextlib import suppress
@@ -22,6 +23,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.watches.app_topics import AppTopics
+from flowlog.streams.formats import NEWEST_FORMAT
 from flowlog.streams.topology.graph.names import definition_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.transport import KafkaTransport
@@ -272,7 +274,7 @@ def test_a_store_that_a_query_finds_damaged_is_restored(shop, caplog):
 
 def test_commits_of_a_later_release_are_refused_and_kept(shop):
     shop.source.count(name="seen")
-    newer = '{"flowlog":8,"t":"changed"}'
+    newer = json.dumps({"flowlog": NEWEST_FORMAT + 1, "t": "changed"})
     alter_offsets(shop.cluster, shop.name, {shop.input: 0}, {shop.input: newer})
     assert shop.refusal().code == "NEWER_FORMAT"
     assert [entry.metadata for entry in committed_entries(shop.cluster, shop.name)] == [newer]

@@ -1,5 +1,6 @@
 """Stored data says which format it has: an earlier one is read, and a later one is refused."""
 
+import json
 from datetime import date
 from typing import NewType
 from uuid import UUID
@@ -8,7 +9,7 @@ import msgspec
 import pytest
 
 import flowlog as fl
-from flowlog.streams.formats import NewerFormatError
+from flowlog.streams.formats import NEWEST_FORMAT, NewerFormatError
 from flowlog.streams.progress.marks import pack_mark, read_mark
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.state.rocks import RocksStore
@@ -28,13 +29,13 @@ def test_commits_of_both_released_formats_are_read():
 @pytest.mark.parametrize(
     ("read", "data"),
     [
-        (decode_position, '{"flowlog":8,"t":[]}'),
+        (decode_position, json.dumps({"flowlog": NEWEST_FORMAT + 1, "t": []})),
         (decode_inputs, msgspec.msgpack.encode([3, {}])),
         (read_mark, pack_mark(0, 0, 16) + b"more"),
     ],
 )
 def test_a_later_format_is_refused(read, data):
-    with pytest.raises(NewerFormatError, match=r"has format [38]"):
+    with pytest.raises(NewerFormatError, match=rf"has format (3|{NEWEST_FORMAT + 1}),"):
         read(data)
 
 

@@ -89,7 +89,8 @@ def test_a_passing_value_is_no_failure_but_one_that_stays_is(sql, partitioned, h
     named = "with orders(customer, total) as (values ('ada', 5::bigint), ('ada', 95))"
     with app.test(partitions=2) as t:
         send(t, {"o1": 5, "o2": 95})
-        assert bool(held) == partitioned
+        # A join tests its condition as each side changes, so also within one change of the input.
+        assert bool(held) == (partitioned or sql == PASSING["a join's condition"])
         assert t.dead_letters() == []
         wanted = duckdb.sql(f"{named}, pairs as ({PAIRS}) {sql}").fetchall()
         assert rows(view) == sorted(wanted, key=repr)

@@ -462,6 +462,7 @@ view view
   store view-join-1 keeps each row of both inputs
   store view keeps a row for each group
   store view-groups keeps a row for each group
+  gathered in one task
 """
 
 

@@ -30,7 +30,6 @@ from .graph.nodes import (
     StoreNode,
     TableSourceNode,
 )
-from .graph.nodes.gathering import HeldRowsNode
 from .graph.resources import DeclaredResource, Fakes, with_fakes
 from .graph.topics import Channel, Topic, TopicPattern, carrier_of
 from .graph.walks import in_order, reaches
@@ -283,9 +282,7 @@ class _Index:
         self.stores = [(sub, node) for sub in sub_topologies for node in sub.stores]
         self.tables = {entry[1].name: entry for entry in reversed(self.stores) if entry[1].is_table}
         self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
-        self.gathered_tables = {
-            node.table.name for _, node in self.stores if isinstance(node, HeldRowsNode)
-        }
+        self.gathered_tables = {node.held_table.name for _, node in self.stores if node.held_table}
         for sub in sub_topologies:
             for source in (*sub.sources, *sub.channels):
                 self.readers.setdefault(source.topic.name, sub)

@@ -1,6 +1,7 @@
 """What an app of the contract stores about itself, as JSON. Rewording any of it would stop users' apps.
 
-`definitions.json` was written by release 0.3.0. To add a new case, run this with the first release that has it:
+`definitions.json` was written by release 0.3.0, and its entries for gathered views by 0.5.0. To add a new
+case, run this with the first release that has it:
 
     python -m tests.streams.contract.definitions CASE...
 """
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from flowlog.streams.topology.compile import with_stored_views
 from flowlog.streams.topology.identity.definition import define
 from tests.streams.contract.cases import CASES, Kit
 
@@ -21,8 +23,16 @@ ADDED = "-unreported"
 """A view of 0.3.0 may get such a store, which begins empty; see tests/views/test_passing_failures.py."""
 
 
-def stored_by(case):
-    topology = Kit(case).app.topology()
+def plans_of(name):
+    """The topologies of a case, by their names in the file: with partitioned views, and gathered ones."""
+    new = Kit(CASES[name]).app.topology()
+    if not new.view_plans:
+        return {name: new}
+    partitioned = with_stored_views(new, dict.fromkeys(new.view_plans, False))
+    return {name: partitioned, f"{name}, gathered": new}
+
+
+def stored_by(topology):
     definition = json.loads(msgspec.json.encode(define(topology, {})))
     stores = {
         name: {field: one for field, one in store.items() if field not in OF_BYTECODE}
@@ -42,7 +52,8 @@ def read():
 
 
 if __name__ == "__main__":
-    cases = read() | {name: stored_by(CASES[name]) for name in sys.argv[1:]}
+    plans = (plan for name in sys.argv[1:] for plan in plans_of(name).items())
+    cases = {name: stored_by(topology) for name, topology in plans} | read()
     blocks = (
         f"{json.dumps(name)}: {{\n"
         + ",\n".join(f"  {json.dumps(part)}: {json.dumps(one)}" for part, one in parts.items())

@@ -46,8 +46,11 @@ ONLY_WITHIN_A_BURST = {
     "change to join",
     "sweep",
     "replaced row",
+    "held row",
+    "part of a parcel",
 }
-"""No store has these rows at rest; tests/streams/runtime/jobs and the test of a loop kill workers while they exist."""
+"""No store has these rows at rest. Workers are killed while they exist in tests/streams/runtime/jobs, in
+tests/views/test_gathered_views.py, and in the test of a loop."""
 WITHOUT_STORE = {"FrameStep"}
 
 

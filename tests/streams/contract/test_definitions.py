@@ -10,4 +10,5 @@ RELEASED = definitions.read()
 
 @pytest.mark.parametrize("name", CASES)
 def test_the_definition_is_the_released_one(name):
-    assert definitions.stored_by(CASES[name]) == RELEASED[name]
+    for plan, topology in definitions.plans_of(name).items():
+        assert definitions.stored_by(topology) == RELEASED[plan]

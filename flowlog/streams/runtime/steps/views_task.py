@@ -17,7 +17,6 @@ from flowlog.streams.operators.gathering.held_rows import HeldRows, Hold, WithHe
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.graph.nodes.gathering import HeldRowsNode
 from flowlog.streams.topology.graph.walks import reachable
 from flowlog.streams.topology.topology import SubTopology
 
@@ -50,7 +49,7 @@ class ViewsTask:
 
     def __init__(self, sub_topology: SubTopology, wall_clock: Callable[[], int]) -> None:
         self._held_nodes = {
-            node.table: node for node in sub_topology.stores if isinstance(node, HeldRowsNode)
+            node.held_table: node for node in sub_topology.stores if node.held_table
         }
         self._wall_clock = wall_clock
         self._now_ms = wall_clock()

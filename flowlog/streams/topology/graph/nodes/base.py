@@ -605,6 +605,11 @@ class StoreNode(OperatorNode, ABC):
         return [] if self.schedule is None else [self.schedule]
 
     @property
+    def held_table(self) -> StoreNode | None:
+        """The table of a gathered view whose unpublished rows this store holds."""
+        return None
+
+    @property
     def combiner(self) -> Combiner | None:
         """How the writers of its `by=` make blocks for it; None if it needs all their records."""
         return None

@@ -44,6 +44,10 @@ class HeldRowsNode(SideStoreNode):
 
     table: StoreNode
 
+    @property
+    def held_table(self) -> StoreNode:
+        return self.table
+
     def declare_rows(self) -> StoreLayout:
         return HELD_ROWS_LAYOUT
 
