@@ -92,6 +92,7 @@ def test_history_sql_forget_and_a_rebuild_read_remote_records(tmp_path, capsys, 
 
     async def check_rebuilt():
         async with new.app.running(bootstrap):
+            await asyncio.wrap_future(rebuild)  # The command ends when it has seen this worker.
             for table in new.turnover, new.ordered:
                 assert [await table.get(key) for key in ("ada", "bob")] == [2 * sum(AMOUNTS), None]
             assert [await history(new, key) for key in ("ada", "bob")] == [list(AMOUNTS), []]
@@ -115,7 +116,6 @@ def test_history_sql_forget_and_a_rebuild_read_remote_records(tmp_path, capsys, 
                 deadline_s=180,
             )
             asyncio.run(check_rebuilt())
-            rebuild.result()
 
 
 def test_an_aggregate_refuses_settings_that_would_lose_its_events():
