@@ -3,7 +3,8 @@
     python -m benchmarks.run_cost [FOLDER]
 
 With a folder, the jobs also run on the flowlog of that checkout. Each run is a whole process that reads
-12 CSV files. flowlog writes to SQLite, and its rows must be DuckDB's.
+12 CSV files. flowlog writes to SQLite, and its rows must be DuckDB's. With `--flights 100`, a run is
+little more than its start and its end.
 """
 
 from __future__ import annotations
@@ -110,7 +111,7 @@ def wrong_rows(folder: Path, job: Job) -> int:
 
 
 def measure(folder: Path, job: Job, checkouts: Sequence[Path], rounds: int) -> Iterator[str]:
-    """Medians, each with its ratio to DuckDB's. Raises ValueError for wrong rows."""
+    """Medians, and their ratios to DuckDB's and the baseline's. Raises ValueError for wrong rows."""
     peer_s, runs = [], {one: [] for one in checkouts}
     for _ in range(rounds):
         peer_s.append(duckdb_cpu_s(folder, job))
@@ -123,6 +124,9 @@ def measure(folder: Path, job: Job, checkouts: Sequence[Path], rounds: int) -> I
     for done in runs.values():
         cpu_s, peak_mb = (median(one[what] for one in done) for what in ("cpu_s", "peak_mb"))
         yield from (f"{cpu_s:.1f}", f"{cpu_s / median(peer_s):.0f}", f"{peak_mb:.0f}")
+    if len(runs) > 1:
+        ratios = [own["cpu_s"] / other["cpu_s"] for own, other in zip(*runs.values(), strict=True)]
+        yield f"{median(ratios):.2f}"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -130,10 +134,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("baseline", type=Path, metavar="FOLDER", nargs="?")
     parser.add_argument("--jobs", default=",".join(JOBS))
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--flights", type=int, metavar="COUNT", help="only the first so many")
     parser.add_argument("--quick", action="store_true", help="few flights, to see that it runs")
     options = parser.parse_args(arguments)
     checkouts = [Path(__file__).parents[1], *filter(None, [options.baseline])]
-    flights = flights_of_2013()[: 2_000 if options.quick else None]
+    flights = flights_of_2013()[: options.flights or (2_000 if options.quick else None)]
     with tempfile.TemporaryDirectory() as name:
         write_files(folder := Path(name), flights, files=12, copies=1)
         carriers = sorted({f"{one.carrier},Airline {one.carrier}\n" for one in flights})
@@ -145,6 +150,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     head = ["job", "DuckDB, CPU s"]
     for name in ("flowlog", "baseline")[: len(checkouts)]:
         head += [f"{name}, CPU s", f"{name}, times DuckDB's", f"{name}, MB"]
+    if options.baseline:
+        head.append("flowlog, times the baseline's")
     print(report.markdown(head, rows))
     return 0
 

@@ -19,6 +19,7 @@ from flowlog.cli.main import main
 from flowlog.errors import FlowlogError
 from tests.cli.dev_edits import edit
 from tests.cli.test_dev_process import dev as dev
+from tests.console.api import Api
 from tests.process import Process
 from tests.waiting import DEADLINE_S, wait_until
 
@@ -81,6 +82,32 @@ def test_a_pause_and_its_waiting_records_show_everywhere(bootstrap, printed, tmp
         lag = 'flowlog_stream_lag_records{app="chats",topic="messages"} 30.0'
         wait_until(lambda: lag in http.get("/metrics").text, "the lag counts them")
     assert "30 records waiting for calls" in printed("app", "describe", "chats")
+
+
+def test_the_oldest_open_call_shows_everywhere(bootstrap, printed, tmp_path, monkeypatch):
+    monkeypatch.setattr("flowlog.streams.runtime.step_runner.FINISH_S", 0.5)
+    app = fl.App("payments", partitions=1)
+    amounts = app.topic("amounts", value=int)
+
+    @app.stream(amounts)
+    async def pay(amount: int) -> None:
+        await asyncio.Event().wait()
+
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    with (
+        app.running(bootstrap, state_dir=str(tmp_path), http=address) as client,
+        httpx.Client(base_url=f"http://{address}", trust_env=False, timeout=DEADLINE_S) as http,
+    ):
+        client.send(amounts, 1)
+        said = re.compile(r"pay: .*the oldest open call has run for \d")
+        wait_until(lambda: said.search(printed("doctor", "payments")), "doctor says so")
+        top = printed("app", "top", "payments", "--once", "--interval", "0.1", "-o", "json")
+        in_console = Api(http).get_when(
+            lambda shown: shown["activity"] and shown["activity"]["calls"], "app", name="payments"
+        )
+    for [calls] in json.loads(top)["calls"], in_console["activity"]["calls"]:
+        assert calls["step"] == "pay"
+        assert calls["oldest_call_s"] > 0
 
 
 def test_a_source_that_returns_is_reported_and_one_that_follows_the_hint_is_reopened(

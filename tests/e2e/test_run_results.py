@@ -9,6 +9,7 @@ import sys
 import tempfile
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import accumulate
 from pathlib import Path
 
 import pytest
@@ -154,3 +155,22 @@ def test_declaring_the_same_again_says_which_cells_to_run(cell):
     with pytest.raises(FlowlogError) as raised:
         (cell(app), app.run_once())
     assert "run the cell with fl.App(...) again" in raised.value.hint
+
+
+@pytest.mark.thorough
+def test_a_run_closes_its_windows_only_after_the_records_that_wait_for_calls():
+    app = fl.App("shop")
+
+    @app.stream(add_source(app))
+    async def summed(sale: Sale, total: fl.State[int]) -> int:
+        await asyncio.sleep(0.2)  # The calls outlast the input and several commits.
+        total.value = (total.value or 0) + sale.amount
+        return total.value
+
+    @app.table(summed, window=fl.tumbling("1d"), emit="close")
+    def days(before: int, total: int) -> int:
+        return total
+
+    app.run_once()
+    expected = [(total, True) for total in accumulate(DAYS)]
+    assert [(window.value, window.closed) for _, window in days.rows()] == expected

@@ -84,6 +84,35 @@ def test_each_key_gets_its_replies_once_and_in_order_through_a_kill_and_a_rebala
     assert read_committed(bootstrap, f"{name}-flowlog-calls-changelog"), "no record has waited"
 
 
+@pytest.mark.parametrize("independent", [False, True])
+def test_after_an_orderly_stop_only_the_unfinished_call_is_made_again(
+    flowlog_broker, tmp_path, monkeypatch, independent
+):
+    monkeypatch.setattr("flowlog.streams.runtime.step_runner.FINISH_S", 0.5)
+    bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
+    app, called, ids = fl.App(name, partitions=1), [], []
+    numbers = app.topic(name, value=int)
+
+    @app.stream(numbers, to=f"{name}-out", independent=independent)
+    async def ask(number: int, ctx: fl.Ctx) -> int:
+        called.append(number)
+        if number == 0:
+            ids.append(ctx.id)
+            if len(ids) == 1:
+                await asyncio.Event().wait()
+        return number
+
+    with app.running(bootstrap, state_dir=tmp_path / "first") as client:
+        for number in range(301):
+            client.send(numbers, number)
+        wait_until(lambda: len(called) == 301, "all calls are made")
+    with app.running(bootstrap, state_dir=tmp_path / "second") as client:
+        client.caught_up()
+    assert (called[301:], len(set(ids))) == ([0], 1)
+    results = [int(result.value()) for result in read_committed(bootstrap, f"{name}-out")]
+    assert results == ([*range(1, 301), 0] if independent else [*range(301)])
+
+
 def test_a_step_that_is_asked_to_pause_sends_no_further_requests(flowlog_broker, tmp_path):
     name = f"app-{uuid4().hex[:8]}"
     app, requests_s = fl.App(name, partitions=1), []

@@ -1,5 +1,6 @@
 """A task goes on past open calls, and stores them. A call takes as many seconds as its value says."""
 
+from collections.abc import Iterator
 from functools import partial
 
 import pytest
@@ -10,7 +11,9 @@ from flowlog.streams.control.planning.change_plan import problems
 from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.progress.marks import BUSY, IDLE
+from flowlog.streams.runtime.memory.calls import SteppedCalls
 from flowlog.streams.runtime.steps import call_queue
+from tests.streams.spending import Cents, Euros, amount, to_cents
 
 from .test_async_steps import IN, OTHER, SHAPES, Bench, after_state, after_table, direct
 
@@ -26,6 +29,31 @@ def with_state(bench, app, source):
 
 def independent(bench, app, source):
     app.stream(source, to=bench.out, independent=True)(bench.call)
+
+
+def after_generator(bench, app, source):
+    @app.stream(source)
+    def passed(seconds: int) -> Iterator[int]:
+        yield seconds
+
+    app.stream(passed, to=bench.out)(bench.call)
+
+
+def after_join(bench, app, source):
+    @app.join(source, app.table("rates", key=str, value=int), how="left")
+    def priced(seconds: int, rate: int | None) -> int:
+        return seconds
+
+    app.stream(priced, to=bench.out)(bench.call)
+
+
+def after_call(bench, app, source):
+    @app.stream(source)
+    async def first(seconds: int) -> int:
+        await bench.call(0)
+        return seconds
+
+    app.stream(first, to=bench.out)(bench.call)
 
 
 def stored_rows(bench):
@@ -56,6 +84,18 @@ def test_a_task_commits_past_a_slow_call_and_results_keep_their_order(monkeypatc
     assert (bench.position(IN).settled, stored_rows(bench)) == ({}, [])
 
 
+@pytest.mark.parametrize("shape", [after_generator, after_join, after_call])
+def test_calls_overlap_and_their_task_commits_behind_other_steps_too(monkeypatch, shape):
+    bench = Bench(monkeypatch, shape, parts=[IN, ("rates", 0)] if shape is after_join else [IN])
+    for seconds in 20, 1, 2:
+        bench.send(seconds)
+        bench.run(2)
+    assert (list(filter(None, bench.called)), bench.committed[IN]) == ([20, 1, 2], 3)
+    assert bench.results() == []
+    bench.run(16)
+    assert bench.results() == [1, 2, 20]
+
+
 @pytest.mark.parametrize("shape", [with_state, independent])
 def test_results_of_other_keys_overtake_a_slow_call(monkeypatch, shape):
     bench = Bench(monkeypatch, shape)
@@ -71,6 +111,25 @@ def test_a_key_with_state_has_one_call_at_a_time(monkeypatch):
     assert bench.called == [3, 1]
     bench.run(6)
     assert bench.results() == [1, 3, 6]
+
+
+def test_calls_with_state_keep_to_their_rate(monkeypatch):
+    pauses_s = []
+
+    async def sleep(pool, duration_s):
+        pauses_s.append(duration_s)
+
+    def build(bench, app, source):
+        @app.stream(source, to=bench.out, rate="1/s")
+        async def chat(number: int, state: fl.State[int]) -> int:
+            state.value = number + await bench.call(0)
+            return state.value
+
+    monkeypatch.setattr(SteppedCalls, "sleep", sleep)
+    bench = Bench(monkeypatch, build)
+    bench.send(1, 2, 3)
+    bench.run(1)
+    assert (pauses_s, bench.results()) == (pytest.approx([1, 2]), [1, 2, 3])
 
 
 @pytest.mark.parametrize("is_incremental", [True, False])
@@ -184,6 +243,30 @@ def test_code_without_the_step_is_refused_until_its_records_are_done(monkeypatch
     bench.run(1)
     [refusal] = problems(topology, take_inventory(admin, "app", topology))
     assert "records wait for the calls of call" in str(refusal)
+    bench.run(6)
+    assert problems(topology, take_inventory(admin, "app", topology)) == []
+
+
+def test_a_migration_is_refused_while_its_tables_updates_wait(monkeypatch):
+    def spending(kind, bench, app, source):
+        @app.table(source)
+        def spent(state: kind, euros: int) -> kind:
+            return kind(euros)
+
+        @app.stream(spent)
+        async def report(state: kind) -> None:
+            await bench.call(amount(state))
+
+        return spent
+
+    bench = Bench(monkeypatch, partial(spending, Euros))
+    later = fl.App("app")
+    spending(Cents, bench, later, later.topic("in", key=str, value=int)).migrate(to_cents)
+    admin, topology = bench.session.links.admin, later.topology()
+    bench.send(5)
+    bench.run(1)
+    [refusal] = problems(topology, take_inventory(admin, "app", topology))
+    assert "a migration would not reach them" in str(refusal)
     bench.run(6)
     assert problems(topology, take_inventory(admin, "app", topology)) == []
 

@@ -178,6 +178,15 @@ def paying():
 COMMANDS = refunds().topology().aggregate_topics()[0].commands
 
 
+def test_a_command_is_answered_while_the_payments_of_other_keys_are_open(paying):
+    command = b'{"type":"Refund","is_paid":true}'
+    paying.write(COMMANDS, (b"cy", command, paying.cluster.clock.now_ms(), None, None))
+    paying.run_for(1)
+    events = paying.cluster.read("refunds-accounts-events")
+    assert [event.key() for event in events] == [b"ada", b"bob", b"cy"]
+    assert len(paying.cluster.read(COMMANDS)) == 3, "no payment has ended"
+
+
 def test_a_payment_that_ends_during_an_erasure_sends_no_command_for_that_key(paying):
     paying.finish(paying.command(forget(refunds(), "ada")))
     paying.settle()
