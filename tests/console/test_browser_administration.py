@@ -179,14 +179,14 @@ def test_a_share_group_shows_its_members_and_lag_and_is_deleted(tab, cluster):
 def test_connectors_are_joined_to_the_graph_and_names_stay_on_one_line(tab, url):
     with httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http:
         app = Api(http).get_when(
-            lambda app: len(app["activity"]["connectors"]) == 4, "app", name="depot"
+            lambda app: len(app["activity"]["connectors"]) == 5, "app", name="depot"
         )
     edges = app["activity"]["graph"]["edges"]
     sources, targets = ({edge[end] for edge in edges} for end in ("source", "target"))
     assert sources - targets == {"source:parcels"}
-    assert [name.partition(":")[0] for name in targets - sources] == ["sink"] * 3
+    assert [name.partition(":")[0] for name in targets - sources] == ["sink"] * 4
     tab.open("apps/depot")
-    expect(tab.page.locator(".node.connector")).to_have_count(4)
+    expect(tab.page.locator(".node.connector")).to_have_count(5)
     tab.shows("parcels", within=".node.source")
     tab.open("apps/depot?tab=tasks")
     name = tab.page.locator("td .name", has_text="-repartition").first
@@ -199,11 +199,25 @@ def test_a_view_is_one_box_that_opens(tab):
     expect(boxes).to_have_count(1)
     expect(tab.page.locator(".node.repartition")).to_have_count(1)  # that of per_city
     boxes.click()
-    expect(tab.page.locator(".node.repartition")).to_have_count(3)
     expect(tab.page.locator("a.node.step", has_text="sizes").last).to_be_visible()
-    assert boxes.count() > 1
+    expect(boxes).not_to_have_count(1)
+    expect(tab.page.locator(".node.repartition")).to_have_count(1)  # The view is gathered.
+    tab.page.locator("button.node.step", has_text="spread").click()
+    expect(tab.page.locator(".node.repartition")).to_have_count(3)
     tab.press("Close the views")
     expect(boxes).to_have_count(1)
+
+
+def test_gathered_views_show_their_plan_and_count_parcels_apart(tab):
+    answer_with(tab, "app", lambda _: {"lag": 1_207, "waiting_parcels": 7})
+    tab.open("apps/depot")
+    tab.shows(
+        "View sizes Gathered in one task.",
+        "View spread Not gathered: it has partitioned=True. It may show rows that were never true.",
+        "input of the gathered views",
+    )
+    tab.shows("Lag\n1,200\nParcels for views\n7", within=".stats")
+    expect(tab.page.locator("main")).not_to_contain_text(re.compile("flowlog-(views|held)"))
 
 
 @on_a_phone
