@@ -15,7 +15,7 @@ RUN_CELLS_AGAIN: Final = (
 
 
 class TopologyError(FlowlogError):
-    """An app whose parts do not fit together; found before anything runs."""
+    """The error for an app whose parts do not fit together, found before anything runs."""
 
     def __init__(
         self, message: str, *, code: str = "TOPOLOGY", hint: str = "", try_command: str = ""
@@ -24,7 +24,7 @@ class TopologyError(FlowlogError):
 
 
 class ProcessingError(FlowlogError):
-    """A step raised and its `on_error` says stop.
+    """The error for a step that has raised, and whose `on_error` says stop.
 
     The message names app, step, record and exception; the exception itself is the cause. `place` is
     the line of user code that raised it.
@@ -40,7 +40,7 @@ class ProcessingError(FlowlogError):
 
 
 class ResourceError(FlowlogError):
-    """A function under `@app.resource` raised."""
+    """The error for a function under `@app.resource` that has raised."""
 
     def __init__(self, name: str, what: str, error: BaseException, *, place: str = "") -> None:
         raised = f"raised at {place}; " if place else ""
@@ -52,7 +52,7 @@ class ResourceError(FlowlogError):
 
 
 class StateError(FlowlogError):
-    """A store that cannot be opened or does not fit its changelog."""
+    """The error for a store that cannot be opened or does not fit its changelog."""
 
     def __init__(
         self, message: str, *, code: str = "STATE", hint: str = "", try_command: str = ""
@@ -61,11 +61,11 @@ class StateError(FlowlogError):
 
 
 class StoreClosedError(StateError):
-    """The store was closed during a read."""
+    """The error for a store that was closed during a read."""
 
 
 class NotHereError(FlowlogError):
-    """A query for a key whose partition this worker does not own, or not yet.
+    """The error of a query for a key whose partition this worker does not own, or not yet.
 
     `owner` is the address of the worker that last claimed the partition, if known.
     """
@@ -76,22 +76,25 @@ class NotHereError(FlowlogError):
 
 
 class TableMovingError(NotHereError):
-    """A query timed out while the key's partition was moving to another worker.
+    """The error of a query that timed out while the key's partition was moving to another worker.
 
     A step that gets this is called again later.
     """
 
 
 class IndexBuildingError(NotHereError):
-    """A partition is here, but the index that a query needs is not complete."""
+    """The error of a query whose partition is here, but whose index is not complete."""
 
 
 class MixedAnswersError(NotHereError):
-    """A view's table is here, but its task has started during a large change, so scans wait for its end."""
+    """The error of a scan that has to wait for the end of a large change in a view.
+
+    The view's table is here, but its task has started during that change.
+    """
 
 
 class RecordTooLargeError(FlowlogError):
-    """A record is too large for its topic."""
+    """The error for a record that is too large for its topic."""
 
     def __init__(self, topic: str, size_bytes: int, key: bytes | None = None) -> None:
         what = "a state" if topic.endswith("-changelog") else "a record"
@@ -106,7 +109,7 @@ class RecordTooLargeError(FlowlogError):
 
 
 class RecordTimeError(FlowlogError):
-    """A record's timestamp is outside the range that its topic accepts."""
+    """The error for a record whose timestamp is outside the range that its topic accepts."""
 
     def __init__(self, topic: str, timestamp_ms: int) -> None:
         super().__init__(
@@ -117,7 +120,10 @@ class RecordTimeError(FlowlogError):
 
 
 class TimeAheadError(FlowlogError):
-    """A record's time is far ahead of the wall clock and of its stream. It never stops an app."""
+    """The error for a record whose time is far ahead of the wall clock and of its stream.
+
+    It never stops an app.
+    """
 
     def __init__(self, time: str, bound: str) -> None:
         super().__init__(
@@ -128,7 +134,7 @@ class TimeAheadError(FlowlogError):
 
 
 class KeyMissingError(FlowlogError):
-    """A record has no key, and its topic is compacted."""
+    """The error for a record that has no key, although its topic is compacted."""
 
     def __init__(self, topic: str) -> None:
         super().__init__(
@@ -139,7 +145,7 @@ class KeyMissingError(FlowlogError):
 
 
 class Reject(FlowlogError):  # A command's function says `raise fl.Reject(...)`.
-    """A command is refused. Its function raises this, and so does `execute`.
+    """The exception that refuses a command. Its function raises this, and so does `execute`.
 
     Attributes:
         reason: the text that the function gave.
@@ -151,7 +157,7 @@ class Reject(FlowlogError):  # A command's function says `raise fl.Reject(...)`.
 
 
 class VersionConflict(FlowlogError):  # the field's term
-    """The key does not have the `expected_version`.
+    """The error for a command whose key does not have the `expected_version`.
 
     Attributes:
         version: the one that it has.
@@ -163,14 +169,20 @@ class VersionConflict(FlowlogError):  # the field's term
 
 
 class CommandError(FlowlogError):
-    """No function takes a command, or its function has failed. Nothing has changed."""
+    """The error for a command that no function takes, or whose function has failed.
+
+    Nothing has changed.
+    """
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="COMMAND_FAILED")
 
 
 class OutcomeUnknown(FlowlogError, TimeoutError):  # It says what the caller knows.
-    """No outcome came in time. The command may have been decided, or may be later."""
+    """The error for a command whose outcome did not come in time.
+
+    The command may have been decided, or may be later.
+    """
 
     def __init__(self, message: str) -> None:
         super().__init__(
@@ -181,7 +193,9 @@ class OutcomeUnknown(FlowlogError, TimeoutError):  # It says what the caller kno
 
 
 class RetryLaterError(Exception):
-    """A service has asked for a pause, or is away. Raise it in an async step, or in a connector.
+    """The exception that says that a service has asked for a pause, or is away.
+
+    Raise it in an async step, or in a connector.
 
     The step starts no call in this worker for `after_s` seconds, and then calls the record again,
     without using up an attempt. A connector is opened again after that time. A pause lasts an hour at most.

@@ -41,7 +41,7 @@ UNNUMBERED: Final = 2
 
 
 class NewerFormatError(StateError):
-    """Data that a later release has written."""
+    """The error for data that a later release has written in a newer format."""
 
     def __init__(self, what: str, found: int | str, newest: int = FORMAT) -> None:
         super().__init__(

@@ -110,18 +110,18 @@ class ClusterShape:
 
 
 class CommitRefusedError(FlowlogError):
-    """The commit failed; all work since the last commit must be redone."""
+    """The error for a failed commit: all work since the last commit must be redone."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"commit refused: {reason}", code="COMMIT_REFUSED")
 
 
 class MetadataTooLargeError(CommitRefusedError):
-    """The commit exceeds the cluster's `offset.metadata.max.bytes`."""
+    """The error for a commit that exceeds the cluster's `offset.metadata.max.bytes`."""
 
 
 class SendError(FlowlogError):
-    """A record was permanently rejected: not authorized, or no such topic."""
+    """The error for a record that was permanently rejected: not authorized, or no such topic."""
 
     def __init__(self, message: str, *, is_denial: bool = False) -> None:
         super().__init__(message, code="NOT_ALLOWED" if is_denial else "SEND_FAILED")
@@ -141,7 +141,10 @@ class Background(Protocol):
 
 
 class GroupListener(Protocol):
-    """Follows a member's rebalances. It is called from within `GroupInput.poll` and `close`."""
+    """A listener for a group member's rebalances.
+
+    It is called from within `GroupInput.poll` and `close`.
+    """
 
     def before_assigned(self, parts: Sequence[TopicPart]) -> Sequence[TopicPart]:
         """Take new partitions; return those whose tasks are whole, earlier ones included.
@@ -265,7 +268,7 @@ class Sender(Protocol):
 
 
 class Output(Sender, Protocol):
-    """Writes rows, and commits them with the input offsets.
+    """A worker's producer, which writes rows and commits them with the input offsets.
 
     Its methods raise `CommitRefusedError` when the work since the last commit is lost.
     """
@@ -309,7 +312,10 @@ class AdminTransaction(Protocol):
 
 
 class Admin(LogAccess, Protocol):
-    """Reads and changes topics and groups. Open transactions do not hold it up."""
+    """An admin client, which reads and changes topics and groups.
+
+    Open transactions do not hold it up.
+    """
 
     def describe_cluster(self) -> ClusterShape: ...
 
@@ -426,7 +432,10 @@ class Admin(LogAccess, Protocol):
 
 
 class Transport(Protocol):
-    """Opens one worker's consumers, producers and admin clients, and provides its clock and threads."""
+    """The factory for one worker's consumers, producers and admin clients.
+
+    It also provides the worker's clock and threads.
+    """
 
     @property
     def settings(self) -> ClientSettings:

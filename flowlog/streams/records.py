@@ -35,7 +35,10 @@ _KEEP: Final[Any] = UNSET
 
 
 class Tombstone:
-    """Returned by a function in place of a value: delete the key. Written as a null value."""
+    """The marker that a function returns in place of a value, to delete the key.
+
+    Written as a null value.
+    """
 
 
 class Rec(Generic[K, V]):

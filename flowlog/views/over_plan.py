@@ -19,11 +19,12 @@ RANKS: Final = ROW_NUMBER, RANK, DENSE_RANK
 
 @dataclass(frozen=True, slots=True)
 class Pick:
-    """Which row of its frame a function such as `lag` picks.
+    """The description of a window function that returns the value of one row of its frame.
 
-    This is the `bound` of the function, whose name says the same.
+    These are `lag`, `lead`, `first_value`, `last_value` and `nth_value`. A `Pick` says which row.
+    It is the `bound` of the `Function`, whose name says the same.
 
-    Its arguments are the value, and the default for a frame without that row.
+    The function's arguments are the value, and the default for a frame without that row.
 
     place: 1 for the first row, and so on; None for the last.
     """
@@ -54,7 +55,9 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class OverCall:
-    """One function with OVER: an aggregate, a `Pick`, or one of `RANKS`, which has no span.
+    """One call of a window function with OVER, and the column that gets its result.
+
+    The function is an aggregate, a `Pick`, or one of `RANKS`, which has no span.
 
     limit: for a rank, the greatest that is needed. Rows beyond it are left out.
     """

@@ -201,7 +201,7 @@ class Values(Plan):
 
 @dataclass(frozen=True, eq=False)
 class Filter(Unary):
-    """The rows for which all conditions are true."""
+    """A `WHERE` or another filter: a node that keeps the rows for which all conditions are true."""
 
     conditions: tuple[Expr, ...]
 
@@ -257,7 +257,7 @@ class Mapped(Unary):
 
 @dataclass(frozen=True, eq=False)
 class Project(Mapped):
-    """A select list."""
+    """A projection: the node that computes a select list."""
 
     def line(self, show: Show) -> str:
         return f"select {_listed(self.outputs, show)}".rstrip()
@@ -435,7 +435,9 @@ class Union(Plan):
 
 @dataclass(frozen=True, eq=False)
 class Top(Unary):
-    """The first rows of each `PARTITION BY` group, as for `LIMIT`, perhaps with a column that numbers them.
+    """A top-N node: it keeps the first rows of each `PARTITION BY` group, as for `LIMIT`.
+
+    It may add a column that numbers them.
 
     size: None until a filter on the `rank` has given it one. Without any, it becomes a `TableOver`.
     """

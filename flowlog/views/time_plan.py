@@ -42,7 +42,7 @@ class Timing:
 
 @dataclass(frozen=True, eq=False)
 class Repeated(Unary):
-    """Each row once for each of some numbers: a cross join with `range`."""
+    """A plan node that gives each row once for each of some numbers: a cross join with `range`."""
 
     number: Column
     numbers: range
@@ -208,7 +208,7 @@ class AsOf(TimeJoin):
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """The rows that an OVER on a stream reads.
+    """The frame of an OVER on a stream: the rows that it reads for each row.
 
     For "rows" and "range", these are the current row and `size` earlier rows or milliseconds, or
     all earlier rows if `size` is None. For "lag", it is the one row that is `size` rows earlier.

@@ -22,7 +22,7 @@ InactiveState = Literal["building", "held", "kept", "replaced"]
 
 
 class InactiveVersion(Struct, frozen=True):
-    """A version that is not live.
+    """A version of an app that has a consumer group but is not the live one.
 
     `app` and `live` are application ids. `text` tells the user what the version is.
     """

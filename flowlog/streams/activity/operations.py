@@ -43,7 +43,10 @@ _BUILD_STEPS: Final = {
 
 
 class OperationProgress(Struct, frozen=True):
-    """An unfinished operation. `total` is 0 if it is unknown. Records are counted by their offsets."""
+    """The progress of one unfinished operation.
+
+    `total` is 0 if it is unknown. Records are counted by their offsets.
+    """
 
     kind: OperationKind
     subject: str

@@ -83,7 +83,7 @@ class GraphView(Struct, frozen=True):
 
 
 class GraphViewsTask(Struct, frozen=True):
-    """The one task of all gathered views.
+    """The entry in an app's graph for the one task that runs all gathered views.
 
     topic: its input, which is not drawn. Its counts and its lag are in *parcels*, each of which has the
         rows of one commit of an earlier task, or a part of them.
@@ -136,7 +136,9 @@ class StepReport(Struct, frozen=True):
 
 
 class CallsReport(Struct, frozen=True):
-    """The calls of an async or threaded step, if it has running calls, waiting records or a pause.
+    """The report on the calls of an async or threaded step.
+
+    A step has one if it has running calls, waiting records or a pause.
 
     waiting: the records that it has taken and not finished. Once committed, they are in no lag.
     waited_s: for how long this worker has had the first of them.
@@ -154,7 +156,7 @@ class CallsReport(Struct, frozen=True):
 
 
 class TaskReport(Struct, frozen=True):
-    """One task that is on this worker.
+    """The report on one task that is on this worker.
 
     waits_for: completes the words "waits for"; "" if it waits for nothing.
     wait_reason: the same in one word, such as "backlog" or "calls".

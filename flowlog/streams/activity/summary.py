@@ -22,7 +22,7 @@ WorkerStatus = Literal["ok", "no_http", "unreachable", "unknown"]
 
 
 class WorkerActivity(Struct, frozen=True):
-    """One member of the app's group.
+    """The status and report of one worker, a member of the app's group.
 
     status: "ok" if it has a `report`. Otherwise `problem` says why not: it runs without an HTTP port,
         does not answer, or has committed nothing, so that its address is "unknown".
@@ -57,7 +57,10 @@ class StepActivity(Struct, frozen=True):
 
 
 class ConnectorActivity(ConnectorStatus, kw_only=True):
-    """One connector, over all workers that answered. `rate`: records per second, or None."""
+    """One connector's status, added up over all workers that answered.
+
+    `rate`: records per second, or None.
+    """
 
     rate: float | None = None
 

@@ -371,7 +371,7 @@ _KEY_PART: Final = Part(bytes, b"")
 
 
 class _Generator:
-    """Writes the functions of one aggregation."""
+    """The code generator that writes the functions of one aggregation."""
 
     def __init__(
         self, aggregation: Aggregation[Any], value_type: Any, row_type: Any, *, subtracts: bool

@@ -122,7 +122,11 @@ Ranking = list[tuple[Any, bytes]]
 
 
 class Top:
-    """The functions of one `fl.top`. Values are kept encoded, so no other step can change them."""
+    """The implementation of one `fl.top`, which keeps the `size` values with the highest scores.
+
+    Its methods update, merge and read the state, a `Ranking`. Values are kept encoded, so no other
+    step can change them.
+    """
 
     def __init__(self, size: int, serde: Serde[Any]) -> None:
         self._size = size

@@ -399,7 +399,10 @@ class TableDecorator(TableDecoratorBase[V], Generic[K, V]):
 
 
 class TopicTable(Table[K, V]):
-    """`app.table(topic)`: the topic as a table. As a decorator it folds the topic's records."""
+    """A topic as a table, which `app.table(topic)` returns.
+
+    As a decorator it folds the topic's records.
+    """
 
     def __init__(self, app: AppCore, topic: Topic[K, V], options: TableOptions) -> None:
         self._app = app

@@ -166,7 +166,10 @@ class _DeclaredIndex(Generic[K, R]):
 
 
 class Index(_DeclaredIndex[K, R]):
-    """Finds a table's rows by their values. Make one with `table.index`."""
+    """A secondary index, which finds a table's rows by their values.
+
+    Make one with `table.index`.
+    """
 
     def find(
         self,

@@ -1,4 +1,10 @@
-"""The kinds of join, and the options that each takes. The guide to joins shows the same table."""
+"""Lists the kinds of join that `@app.join` makes, and checks a join's arguments against its kind.
+
+A kind is what is joined, such as two streams, or a stream with a table. Each allows only some
+values of `how=` and some options. `joining.py` finds out which kind a join is.
+
+The table in docs/guide/joins.md shows users the same kinds and options.
+"""
 
 from __future__ import annotations
 

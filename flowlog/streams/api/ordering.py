@@ -47,7 +47,9 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Ordered:
-    """Adds the steps of `in_order`, `distinct`, `lag`, `rolling` or `count_windows` to a stream.
+    """A builder of the steps that depend on event-time order.
+
+    It adds those of `in_order`, `distinct`, `lag`, `rolling` or `count_windows` to a stream.
 
     Its fields are the stream, and the options that these methods share.
     """

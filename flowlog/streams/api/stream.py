@@ -313,7 +313,10 @@ class StreamLike(Generic[K, V]):
 
 
 class Mergeable(StreamLike[K, V]):
-    """The methods that streams and topics have and tables lack, such as `merge` and `in_order`."""
+    """The base class of streams and topics.
+
+    It has the methods that tables lack, such as `merge` and `in_order`.
+    """
 
     def merge(self, *others: str | StreamLike[K, V], name: str | None = None) -> Stream[K, V]:
         """The records of this stream and of others, in the order in which they come.
@@ -467,7 +470,7 @@ class Mergeable(StreamLike[K, V]):
 
 
 class Stream(Mergeable[K, V]):
-    """The records that a step emits."""
+    """A stream: the records that a step emits, as the input of further steps."""
 
     def __init__(self, app: AppCore, node: Node) -> None:
         self._app = app

@@ -61,7 +61,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _TableBase(StreamLike[K, V]):
-    """What `Table` and `WindowedTable` share: the store, its changes and its migrations."""
+    """The base of `Table` and `WindowedTable`, with the store, its changes and its migrations."""
 
     _is_table = True
 
@@ -138,7 +138,7 @@ class GroupedRows(Stream[K2, V], KeyedRows[K2, K, V], Generic[K2, K, V]):
 
 
 class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
-    """A value per key. As a stream it emits every changed key once per commit.
+    """A table, which keeps a value per key. As a stream it emits every changed key once per commit.
 
     A topic's table emits every row instead, if a stream is joined with a table made of those rows.
     """
@@ -323,7 +323,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
 
 
 class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Generic[K, V]):
-    """A value per key and window. As a stream its keys are `fl.Windowed[K]`."""
+    """A table that keeps a value per key and window. As a stream its keys are `fl.Windowed[K]`."""
 
     @overload
     def to_table(self, *, name: str) -> Table[Windowed[K], V]: ...

@@ -448,7 +448,7 @@ def _behind(committed: Offsets, ends: Offsets, gaps: _Gaps) -> str:
 
 
 class _Gaps:
-    """Finds the partitions with records after their committed offsets.
+    """A search for the partitions with records after their committed offsets.
 
     Transaction markers and aborted records need no commit.
     """

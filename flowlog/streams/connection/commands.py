@@ -55,7 +55,7 @@ ERASED_AFTER_S: Final = 0.05
 
 @dataclass(frozen=True)
 class Outcome(Generic[S]):
-    """What a command that was accepted has done.
+    """The result of a command that was accepted.
 
     Attributes:
         events: its events; there may be none.

@@ -38,14 +38,17 @@ LOOK_S: Final = 0.25
 
 
 class Chunk(NamedTuple):
-    """Items that are not yet decoded, and the offsets that have advanced with them."""
+    """A batch that the consumer thread passes to a feed.
+
+    It has items that are not yet decoded, and the offsets that have advanced with them.
+    """
 
     items: Sequence[Any]
     offsets: Offsets
 
 
 class Source(Protocol):
-    """What a feed reads: a topic, where to start in it, and which records to pass on."""
+    """A feed's input: a topic, where to start in it, and which records to pass on."""
 
     topic: str
     behind_max_ms: float
@@ -220,7 +223,7 @@ class _Items(Generic[T]):
 
 
 class Feed(_Items[T], AsyncIterator[T]):
-    """Records or changes, for `async for`.
+    """An async iterator of records or changes, for `async for`.
 
     `async with` waits until the feed's start is pinned, and closes the feed at the end.
 

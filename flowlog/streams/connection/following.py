@@ -25,7 +25,7 @@ Offsets = dict[Partition, int]
 
 @dataclass(slots=True)
 class Batch:
-    """Committed records, each partition's in order.
+    """A batch of committed records from a `Cursor`, each partition's in order.
 
     offsets: the next offset of each partition that has advanced. It also passes transaction markers,
         so a batch may have offsets and no records.
@@ -36,7 +36,10 @@ class Batch:
 
 
 class Cursor(Protocol):
-    """Reads the committed records of some partitions. One thread uses it at a time."""
+    """The interface of a consumer that reads the committed records of some partitions.
+
+    One thread uses it at a time.
+    """
 
     def poll(self, timeout_s: float) -> Batch:
         """What has arrived; waits only if nothing has.

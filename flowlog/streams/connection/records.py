@@ -10,7 +10,7 @@ V = TypeVar("V")
 
 
 class Sent(NamedTuple):
-    """Where a record was written."""
+    """The result of `topic.send`: the partition and offset at which the record was written."""
 
     partition: int
     offset: int

@@ -21,7 +21,7 @@ from .following import Batch, Offsets
 
 
 class Repeats:
-    """Recognizes the repeated rows of one changelog.
+    """A detector of the rows that were written to one changelog again, unchanged.
 
     It must see every batch, beginning with the empty one that has the start offsets.
     """

@@ -18,7 +18,10 @@ from .protocols import SinkRun, SinkWriter
 
 
 class DraftLostError(FlowlogError):
-    """What a draft has taken is gone, as with a lost connection. The run begins new drafts."""
+    """The error for a draft that has lost its writes, as with a lost connection.
+
+    The run begins new drafts.
+    """
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="CONNECTOR_FAILED")
@@ -26,7 +29,7 @@ class DraftLostError(FlowlogError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TargetFacts:
-    """What clearing a target would mean.
+    """The facts about a sink's target that say what clearing it would mean.
 
     is_local: it is on this machine.
     has_own_offsets: a sink with one of the own ids has written it.
@@ -52,7 +55,10 @@ class TargetFacts:
 
 
 class Draft(Protocol):
-    """Takes a sink's writes during one run. Readers of the target see none of them before `publish`."""
+    """A staging area that takes a sink's writes during one run.
+
+    Readers of the target see none of them before `publish`.
+    """
 
     def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
         """As `Sink.open`, in the sink's thread. A later writer sees what the earlier ones wrote.

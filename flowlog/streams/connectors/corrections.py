@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class SourceChange(NamedTuple):
-    """How a file differs from what the source has read.
+    """A difference between a file and what the source has read of it.
 
     kind: "added" if it has new rows; "earlier" if a fresh start would read these before others that
         were read; "corrected" if rows that were read have changed; "gone" if they cannot be read again;

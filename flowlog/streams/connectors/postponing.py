@@ -17,7 +17,7 @@ from .protocols import BadRowError, SinkBatch, SinkRow
 
 
 class RowConflictError(BadRowError):
-    """Another row of the target has a value that must be unique."""
+    """The error for a row whose value must be unique, but is in another row of the target."""
 
 
 @runtime_checkable

@@ -47,21 +47,28 @@ SNAPSHOT_POSITION: Final = "snapshot"
 
 
 class ConnectorError(FlowlogError):
-    """A connector cannot go on until someone acts, as when a column has changed. The worker stops."""
+    """The error of a connector that cannot go on until someone acts.
+
+    An example is a column that has changed. The worker stops.
+    """
 
     def __init__(self, message: str, *, hint: str = "") -> None:
         super().__init__(message, code="CONNECTOR_FAILED", hint=hint)
 
 
 class MissedChangesError(ConnectorError):
-    """From a source: the other system was restored or reconfigured, so changes may be missing.
+    """A source's error for changes that it may have missed.
+
+    The other system was restored or reconfigured.
 
     The worker stops. If the source has a snapshot, the worker adds `flowlog source resync` to the hint.
     """
 
 
 class BadRowError(Exception):
-    """From `SinkWriter.write`: the target refuses some row of the batch, and has stored nothing.
+    """The error that `SinkWriter.write` raises if the target refuses some row of the batch.
+
+    The target has then stored nothing.
 
     The worker finds the row by writing smaller batches, and applies `on_error` to it.
     """
@@ -72,7 +79,7 @@ class BadRowError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceInfo:
-    """What a source says of itself.
+    """A source's description of itself: its types, its guarantee and what it can do.
 
     description: for logs and the console, such as a path. It must hold no password.
     value, key: as for `app.topic`.
@@ -110,7 +117,7 @@ class SourceInfo:
 
 @dataclass(frozen=True, slots=True)
 class BadRow:
-    """Input that is no record. It follows `on_error`.
+    """A piece of a source's input that cannot be made into a record. It follows `on_error`.
 
     place: where it is, such as "sales.csv:12". raw: the value of its dead letter.
     """
@@ -123,7 +130,9 @@ class BadRow:
 
 @dataclass(frozen=True, slots=True)
 class Chunk(Generic[K, V]):
-    """Records, and where the source stands after them. Both commit together.
+    """A batch of records that a source yields, with where the source stands after them.
+
+    Both commit together.
 
     records: values, or `fl.rec(...)` to set a key, a time or headers. `fl.rec(None, key=k)` deletes.
     positions: those that have changed, by a name such as a file's. Any JSON; None forgets one.
@@ -146,7 +155,7 @@ class Chunk(Generic[K, V]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceRun:
-    """What a source starts from.
+    """The context of one run of a source: its committed positions, options and callbacks.
 
     name: the source's, which is its topic's. app: the app's name, without its version.
     positions: the committed ones, as JSON gives them back; empty at the first start.
@@ -188,7 +197,10 @@ class SourceRun:
 
 @runtime_checkable
 class Source(Protocol[K, V]):
-    """Reads records from outside. Making one does no I/O."""
+    """The interface of a source connector, which reads records from another system.
+
+    Making one does no I/O.
+    """
 
     @property
     def info(self) -> SourceInfo:
@@ -232,7 +244,7 @@ class ListedSource(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SinkInfo:
-    """What a sink says of itself.
+    """A sink's description of itself: its kind, its guarantee and the batches that it wants.
 
     kind: a word such as "sql". It is part of the sink's default name.
     description: for logs and the console, such as a path. It must hold no password.
@@ -252,7 +264,7 @@ class SinkInfo:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SinkRun:
-    """What a sink is opened for.
+    """The context in which a sink is opened: its topic, partitions, row types and options.
 
     id: store offsets under this. It names the app, the sink and this incarnation of its topic.
     partitions: those that this worker writes; none if a rebuild only checks that the sink opens.
@@ -305,7 +317,7 @@ class SinkBatch:
 
 
 class SinkWriter(Protocol):
-    """An open sink."""
+    """An open sink, which writes batches of rows to its target."""
 
     def stored_offsets(self) -> Mapping[int, int] | None:
         """The last `next_offset` of each partition that has been written.
@@ -350,7 +362,10 @@ class RepairableWriter(ChecksumWriter, Protocol):
 
 @runtime_checkable
 class Sink(Protocol):
-    """Writes committed records to the outside. Making one does no I/O."""
+    """The interface of a sink connector, which writes committed records to another system.
+
+    Making one does no I/O.
+    """
 
     @property
     def info(self) -> SinkInfo:

@@ -61,7 +61,10 @@ def _refuse_to_send(*_: Any) -> NoReturn:
 
 
 class Ctx:
-    """The current record. The object is reused for every record: do not keep it."""
+    """A user function's context: the current record's metadata, and ways to send and set timers.
+
+    The object is reused for every record: do not keep it.
+    """
 
     __slots__ = (
         "_id",
@@ -266,7 +269,10 @@ class Batch(list[V]):
 
 
 class ResourceParameter(Generic[T]):
-    """`fl.Resource[T]`: the parameter gets the `@app.resource` of type T. Type checkers see a T."""
+    """The annotation `fl.Resource[T]`, whose parameter gets the `@app.resource` of type T.
+
+    Type checkers see a T.
+    """
 
 
 if TYPE_CHECKING:

@@ -34,7 +34,7 @@ _INJECTED: Final = (Ctx, State, StateMap, ResourceParameter)
 
 
 class Form(Enum):
-    """How a function gives its results."""
+    """The way in which a function gives its results, such as by returning or by yielding."""
 
     PLAIN = "plain"
     GENERATOR = "generator"

@@ -19,7 +19,7 @@ Bind = Callable[[Any, bytes, int], None]
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Derives the visible result from a state, such as a mean from sum and count.
+    """The functions that derive the visible result from a state, such as a mean from sum and count.
 
     key_field: `of` expects the encoded key in this field of the state.
     """
@@ -31,7 +31,7 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class Fold:
-    """A function of state and value to the next state.
+    """A table's reducer: a function from a state and a value to the next state, with its options.
 
     needs_guard: a function that raises may leave its state half changed; see `StateGuard`.
     bind: for a function that takes a `Ctx`, or needs the record's time.

@@ -26,7 +26,10 @@ Results = Sequence[Any]
 
 
 class Operator:
-    """One partition of a step. The defaults are those of a step that keeps and emits nothing."""
+    """The base class of the objects that each run one partition of a step.
+
+    The defaults are those of a step that keeps and emits nothing.
+    """
 
     step_rows: ClassVar[int] = 20_000
     """How many results or expired rows it handles at once, if more fall due together."""

@@ -32,7 +32,7 @@ example because it is late. The key's later rows are then not folded ahead eithe
 
 
 class Folded(NamedTuple):
-    """Stands for the value of a row that was folded ahead.
+    """A placeholder for the value of a row that was folded ahead.
 
     results: what a step has given for it.
     has_state: whether the step has found or left a state.

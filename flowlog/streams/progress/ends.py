@@ -18,7 +18,10 @@ ENDS_MAX: Final = 1_000
 
 
 class EndOffsets:
-    """High watermarks in ascending order, each with the first and the last moment that it was valid."""
+    """The history of one partition's end offsets (high watermarks).
+
+    They ascend, and each has the first and the last moment that it was valid.
+    """
 
     __slots__ = ("_confirmed_s", "_offsets", "_seen_s")
 

@@ -34,7 +34,7 @@ class LeaderView:
 
 
 class Failover:
-    """Follows the leaders of one partition.
+    """A tracker of one partition's leaders, which notices when one has failed.
 
     A leader has failed if it fell silent, and the partition then got a new leader epoch. One that
     hands over in good order is never silent, and it sends its producers on to the next.

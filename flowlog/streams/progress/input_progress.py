@@ -18,7 +18,7 @@ from .timing import TIMING
 
 
 class InputProgress:
-    """How much of one input partition a task has received.
+    """A tracker of how much of one input partition a task has received.
 
     The client and the partition's buffer keep it current.
     """

@@ -54,7 +54,7 @@ def scale_for(size_bytes: int, count: int) -> float:
 
 
 class TimeLimit(Protocol):
-    """Tells whether a time is too far ahead to be believed; see `AheadCheck`."""
+    """The interface that tells whether a time is too far ahead to be believed; see `AheadCheck`."""
 
     limit_ms: int
 

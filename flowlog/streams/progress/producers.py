@@ -25,7 +25,7 @@ DELAY_DECAY: Final = 0.9
 
 
 class Producers:
-    """When one input partition's producers were last active, and how late they write."""
+    """A tracker of when one input partition's producers were last active, and of their delay."""
 
     __slots__ = ("_heard_s", "delay_s", "own_steps_s", "send_only_useless", "writable_s")
 

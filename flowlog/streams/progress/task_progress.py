@@ -50,7 +50,7 @@ class Steps(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """What a task has to do after a check.
+    """The result of a check: the timers and idle windows that a task has to attend to.
 
     timer_lag_s: it has processed all input older than this, so wall-clock timers up to then may fire.
         None if they are not to be looked at.

@@ -41,7 +41,7 @@ _TEXTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """What a task waits for. Its text completes the words "waits for".
+    """A description of what a task waits for. Its text completes the words "waits for".
 
     writers: the upstream tasks; None for one that was added after this worker started.
     inputs: the partitions that those tasks read, such as "clicks-3".

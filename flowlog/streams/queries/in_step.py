@@ -12,7 +12,7 @@ STEP_THREAD: Final = "flowlog-async-steps"
 
 
 class _ThreadState(threading.local):
-    """What the current thread is doing."""
+    """A thread-local flag that says whether the current thread runs plain steps."""
 
     runs_plain_steps = False
     """Whether it is a worker's task thread, within a call of the app's functions."""

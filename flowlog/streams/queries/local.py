@@ -58,7 +58,7 @@ class QueriedTask(Protocol):
 
 
 class GlobalTables(Protocol):
-    """The rows of the global tables in this process."""
+    """The interface through which a query reads the rows of the global tables in this process."""
 
     def of(self, table: str, /) -> Mapping[bytes, bytes]: ...
 

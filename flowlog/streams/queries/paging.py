@@ -59,7 +59,7 @@ class Cursor:
 
 
 class Rows(Iterator[Row]):
-    """The rows that match a query.
+    """An iterator that merges the rows that match a query from the pages of its partitions.
 
     `pages` shows where they came from: the last page of each partition, without its rows.
     """

@@ -101,7 +101,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Page(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Rows of one partition, as of the last commit.
+    """One page of a query's result: rows of one partition, as of the last commit.
 
     next: where to resume; None if there are no more rows.
     position: the input offsets that the rows reflect, as `{"clicks-3": 9120}`.

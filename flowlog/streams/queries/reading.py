@@ -307,7 +307,7 @@ async def in_thread(function: Callable[[], T]) -> T:
 
 
 class LocalView(Generic[K, V]):
-    """This process's partitions of a table, as of the last commit."""
+    """A read-only view of this process's partitions of a table, as of the last commit."""
 
     def __init__(self, reader: Callable[[], Reader[K, V]]) -> None:
         """The view may be made before the app runs."""
@@ -349,7 +349,7 @@ class LocalView(Generic[K, V]):
 
 
 class LocalWindows(Generic[K, V]):
-    """This process's partitions of a windowed table, as of the last commit."""
+    """A read-only view of this process's partitions of a windowed table, as of the last commit."""
 
     def __init__(self, reader: Reader[K, V]) -> None:
         self._reader = reader

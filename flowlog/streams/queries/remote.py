@@ -68,7 +68,7 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class QueryHost(TaskHost, Protocol):
-    """What query routing needs from the process that it runs in: a worker, or a client."""
+    """The interface of query routing to the process that it runs in: a worker, or a client."""
 
     @property
     def own_address(self) -> str:

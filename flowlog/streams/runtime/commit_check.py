@@ -31,7 +31,7 @@ BACK_AFTER_S: Final = 3.0
 
 
 class CommitsLostError(FlowlogError):
-    """The cluster has lost commits of this worker.
+    """The error for a cluster that has lost commits of this worker.
 
     The worker has to start again from what the cluster has.
     """

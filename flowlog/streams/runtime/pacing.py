@@ -40,7 +40,7 @@ PAUSE_S: Final = 1.0
 
 
 class PollWait(NamedTuple):
-    """How long a poll waits.
+    """The decision how long a poll waits for input.
 
     gathers: the poll lets a trickle arrive for the whole time, and no message ends it early.
     """

@@ -49,14 +49,17 @@ _STOPPING: Final = "task %s has been in %s for %d s. The worker stops after this
 
 
 class BatchEndedError(FlowlogError):
-    """A long batch was ended early; all work since the last commit must be redone."""
+    """The error that ends a long batch early; all work since the last commit must be redone."""
 
     def __init__(self, task_id: TaskId, reason: str) -> None:
         super().__init__(f"ended a long batch of task {task_id}: {reason}", code="BATCH_ENDED")
 
 
 class CallTooLongError(FlowlogError):
-    """The group has dropped the worker during a call. It rejoins with a longer poll interval."""
+    """The error for a call during which the group has dropped the worker.
+
+    The worker rejoins with a longer poll interval.
+    """
 
     def __init__(self, task_id: TaskId, duration_s: float) -> None:
         self.interval_ms = min(round(2 * duration_s * 1000), POLL_INTERVAL_MAX_MS)
@@ -68,7 +71,7 @@ class CallTooLongError(FlowlogError):
 
 
 class _Escape(BaseException):
-    """Carries an error out of a batch, past the steps' `except Exception`."""
+    """A wrapper that carries an error out of a batch, past the steps' `except Exception`."""
 
 
 class Watchdog:

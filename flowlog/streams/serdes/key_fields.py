@@ -56,7 +56,7 @@ def with_field_check(key_type: Any, encode: Encode) -> Encode:
 
 
 class _Spellings:
-    """The bytes that each recent key had first."""
+    """A cache of the bytes that each recent key had first."""
 
     def __init__(self, name: str, remedy: str) -> None:
         self.has_reported = False
@@ -82,7 +82,7 @@ class _Spellings:
 
 
 class _FormCheck:
-    """Watches keys that hold a dict, or a Struct with `omit_defaults`.
+    """A key encoder that watches keys which hold a dict, or a Struct with `omit_defaults`.
 
     No order of a dict is the usual one, so it reports only a key that it meets in two forms.
     """

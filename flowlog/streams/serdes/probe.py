@@ -28,7 +28,7 @@ _SAMPLES: Final[dict[Any, Any]] = {
 
 
 class Probe:
-    """Stands for a value of a type: its fields are probes of the fields' types."""
+    """A stand-in for a value of a type, whose fields are probes of the fields' types."""
 
     __slots__ = ("_type",)
 

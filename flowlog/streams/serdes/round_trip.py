@@ -44,7 +44,10 @@ _HINT: Final = (
 
 
 class NotStorableError(StateError):
-    """A value would not be read back as it is. `on_error` applies to the record that made it."""
+    """The error for a value that would not be read back as it is.
+
+    `on_error` applies to the record that made it.
+    """
 
     def __init__(self, what: str, step: str, reason: object) -> None:
         code = "STATE_INVALID" if what == "state" else "VALUE_INVALID"

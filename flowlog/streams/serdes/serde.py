@@ -25,7 +25,7 @@ Format = Literal[
 
 @dataclass(frozen=True)
 class Serde(Generic[T]):
-    """How a type is written and read.
+    """A serializer with its deserializer: the two functions that write and read a type.
 
     Both functions may raise anything on a value or bytes that are not of the type; the step that
     called them is then the one that failed. Equal names mean equal bytes for equal values.

@@ -22,7 +22,7 @@ _SCALARS: Final = NoneType, bool, int, float, str
 
 
 class StandIn(msgspec.Struct, gc=False):
-    """Takes the place of a dataclass of which only some fields are decoded.
+    """A substitute for a dataclass of which only some fields are decoded.
 
     A subclass adds the fields that are read. `_encoded` is the whole value's JSON.
     """

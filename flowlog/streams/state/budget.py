@@ -40,7 +40,7 @@ _OVER_BUDGET: Final = (
 
 
 class MemoryUse(NamedTuple):
-    """What one step of one task has in memory.
+    """A report of the memory that one step of one task uses.
 
     pinned_bytes: what it cannot read from its store when it needs it, such as the list of open sessions.
     shrink: makes its task commit soon, after which it evicts rows.

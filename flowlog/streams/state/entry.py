@@ -28,7 +28,7 @@ value, and the previously emitted encoded value (None: there was none, or it is 
 
 
 class Entry:
-    """One key in the cache. `value` is UNSET where the key has none.
+    """The cache's entry for one key. `value` is UNSET where the key has none.
 
     `last_sent` is the encoded value that was last emitted, if downstream steps need it.
     `encoded` is the encoded `value`, if a `StateGuard` has kept it. Whoever else changes such a value
@@ -51,7 +51,7 @@ class Entry:
 
 @dataclass(slots=True)
 class Flushed:
-    """What a commit writes for one table: to the store, to the changelog, and on to its readers."""
+    """The rows that a commit writes for one table: to its store, its changelog and its readers."""
 
     changes: list[Change] = field(default_factory=list)
     changelog: list[ChangelogRow] = field(default_factory=list)

@@ -34,7 +34,10 @@ RETRY_INTERVAL_S: Final = 10.0
 
 
 class RowIndexer(Protocol):
-    """Computes the values of one index. The store's keys in [begin, end) are rows."""
+    """The interface that computes the values of one index from a store's rows.
+
+    The store's keys in [begin, end) are rows.
+    """
 
     begin: bytes
     end: bytes | None
@@ -58,7 +61,7 @@ class RowIndexer(Protocol):
 
 
 class IndexProgress(msgspec.Struct, array_like=True):
-    """How far an index is built.
+    """The stored progress of an index's build.
 
     `next_row` is the store key at which the build goes on; None if the index is complete.
     """
@@ -68,7 +71,7 @@ class IndexProgress(msgspec.Struct, array_like=True):
 
 
 class IndexCatalog(msgspec.Struct):
-    """The indexes of a store.
+    """The stored list of a store's indexes, with the progress of each.
 
     position: if the store has another, a release without indexes has written it since.
     ids: by the name of the index.

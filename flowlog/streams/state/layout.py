@@ -32,7 +32,7 @@ PARTITION: Final = None
 
 
 class Expiry(Enum):
-    """When rows expire, unless they have a `Retention`."""
+    """The rule for when rows expire, unless they have a `Retention`."""
 
     NEVER = "They may stay until a record or an erasure deletes them."
     WHEN_DUE = "The operator removes them as time passes, and emits whatever follows from that."
@@ -53,7 +53,7 @@ class Retention:
 
 
 class Packing(Protocol):
-    """Reads the value of a row that holds the data of several keys."""
+    """The interface that reads and splits a row which holds the data of several keys."""
 
     def owners(self, value: bytes) -> Collection[bytes]:
         """The keys whose data the value holds."""
@@ -66,7 +66,9 @@ class Packing(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class RowKind:
-    """The rows whose keys in the store lie from `begin` on and below `end` (None: to the last).
+    """One kind of row in a store, with its range of keys, its owner and its expiry.
+
+    The keys lie from `begin` on and below `end` (None: to the last).
 
     owner: reads the record's key from a row's key in the store; or `PARTITION`.
     emitted_keys: given a row's key and stored value, the keys under which the outputs may have it.
@@ -123,7 +125,7 @@ class LogForm(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class StoreLayout:
-    """All kinds of row in one store. Their ranges do not overlap.
+    """The description of a store, which lists all its kinds of row. Their ranges do not overlap.
 
     main: the rows that readers see, if the store is a table.
     hidden: more rows with states like those, which lie right behind them.

@@ -26,7 +26,7 @@ COPIED_ROWS: Final = 10_000
 
 
 class _Closed:
-    """Stands in for the database of a closed store, which other stores may still use."""
+    """A stand-in for the database of a closed store, which other stores may still use."""
 
     @property
     def db(self) -> Any:

@@ -83,7 +83,7 @@ class StoreSnapshot(StoreReader, Protocol):
 
 
 class IndexKeeper(Protocol):
-    """Derives a store's indexes from its rows; see `indexing`."""
+    """The interface that derives a store's indexes from its rows; see `indexing`."""
 
     @property
     def is_building(self) -> bool:
@@ -123,7 +123,9 @@ class StoreWatcher(Protocol):
 
 
 class Store(StoreReader, Protocol):
-    """One partition of one table. Written by one thread; read by any.
+    """The interface of a state store, which holds one partition of one table.
+
+    Written by one thread; read by any.
 
     A write is atomic: after a crash a store holds all of it or nothing, and never a later write
     without the earlier ones.

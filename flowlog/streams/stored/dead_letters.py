@@ -29,7 +29,9 @@ State = Literal["open", "waiting", "refused", "replayed", "dropped"]
 
 
 class SinkRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Identifies the record that a sink could not write, together with the origin in its dead letter.
+    """An identifier of the record that a sink could not write.
+
+    It is complete together with the origin in the record's dead letter.
 
     generation: of the last resync that made the sink read the record, or 0.
     """
@@ -40,7 +42,9 @@ class SinkRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What the step had been given when it failed. Letters of f987fd9 and b95a1ce7 lack it.
+    """The part of a dead letter that says what the step had been given when it failed.
+
+    Letters of f987fd9 and b95a1ce7 lack it.
 
     app: the application id, with its version.
     topic, partition: an input of the step's task.
@@ -88,7 +92,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
 
 @dataclass(frozen=True, slots=True)
 class Letter:
-    """A record whose step failed.
+    """A dead letter: a record whose step failed, with the state of its replay.
 
     id: `PARTITION-OFFSET` in the dead-letter topic. `TOPIC-` comes first unless that is `<app>-dlq`.
     state: "open"; "waiting" for a worker; "refused" by one; "replayed"; or "dropped".

@@ -28,7 +28,10 @@ DESTINATION: Final = PREFIX + "destination"
 
 
 class DeferredError(Exception):
-    """Marks a record that a rebuild skips: it has an unresolved dead letter, whose retry will process it."""
+    """The error that marks a record which a rebuild skips.
+
+    The record has an unresolved dead letter, whose retry will process it.
+    """
 
 
 def defer(records: Container[str], message: Any) -> None:

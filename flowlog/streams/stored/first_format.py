@@ -28,7 +28,10 @@ Source = tuple[int, int]
 
 
 class Stamp(NamedTuple):
-    """Where a record of a repartition topic came from. Those of one source ascend."""
+    """The header that says where a record of a repartition topic came from.
+
+    Those of one source ascend.
+    """
 
     source: Source
     position: int
@@ -36,7 +39,7 @@ class Stamp(NamedTuple):
 
 
 class FirstCommit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The metadata of a commit. It always has these four fields, and no others.
+    """The metadata of a commit in format 1. It always has these four fields, and no others.
 
     changelog_ends: by table, exclusive; a table that has written nothing is left out.
     """

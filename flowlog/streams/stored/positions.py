@@ -52,7 +52,7 @@ NOTHING_READ: Final = "flowlog: nothing read yet"
 
 
 class Backfill(msgspec.Struct, frozen=True, array_like=True):
-    """The records of a topic that new tables still lack; see `jobs.backfill_ranges`.
+    """The range of a topic's records that new tables still lack; see `jobs.backfill_ranges`.
 
     targets: the names of these tables, or of the repartition topics before them, or of sinks' topics.
         An aggregate is the target of the records that a repartitioning has left behind.
@@ -76,7 +76,7 @@ class Backfill(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RowCursor(msgspec.Struct, frozen=True, array_like=True):
-    """How far a walk over a store has come. A whole key may be too long for a commit.
+    """The position that a walk over a store has reached. A whole key may be too long for a commit.
 
     head: the first bytes of the last key that was read.
     count: how many keys with these first bytes were read.
@@ -115,7 +115,7 @@ class DueResults(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OpenCalls(msgspec.Struct, frozen=True, array_like=True):
-    """Tells a task's next owner where to find the records and results that wait in an async step.
+    """A pointer, for a task's next owner, to the records and results that wait in an async step.
 
     They are stored as rows of a topic; see `stored.open_calls`.
 
@@ -136,7 +136,9 @@ class OpenCalls(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StepEnd(msgspec.Struct, frozen=True, array_like=True):
-    """Records that a step's time was moved ahead at the end of the input, to close windows and fire timers.
+    """A note that a step's time was moved ahead at the end of the input.
+
+    That closes windows and fires timers.
 
     It has that time, and how often it was moved; see `jobs.ending`.
     """
@@ -179,7 +181,9 @@ NO_RESYNC: Final = ResyncProgress()
 
 
 class LayoutUse(IntEnum):
-    """Whether a task can read, or has stored, the more compact rows of joins and windows.
+    """A task's status as to the more compact rows of joins and windows.
+
+    It says whether the task can read them, or has stored them.
 
     These are the rows of `LAYOUT_FORMAT`, which earlier releases cannot read; see `jobs.layouts`.
     """

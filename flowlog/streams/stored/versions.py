@@ -34,7 +34,7 @@ class DeferredRecord(NamedTuple):
 
 
 class MissedRange(NamedTuple):
-    """Offsets that were deleted before the next version could read them."""
+    """A range of offsets that were deleted before the next version could read them."""
 
     topic: str
     partition: int
@@ -43,7 +43,7 @@ class MissedRange(NamedTuple):
 
 
 class FailedStep(msgspec.Struct, frozen=True):
-    """How many records newly fail in a step, and the first one's kind of error."""
+    """A step in which records newly fail, with their number and the first one's kind of error."""
 
     step: str
     count: int

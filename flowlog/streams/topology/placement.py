@@ -9,7 +9,9 @@ import msgspec
 
 
 class Placement(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How an app's state is partitioned. It holds for all versions, and a reset keeps it.
+    """The stored description of how an app's state is partitioned.
+
+    It holds for all versions, and a reset keeps it.
 
     See `input_routers` for its effect.
 

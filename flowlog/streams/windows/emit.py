@@ -27,7 +27,7 @@ class When(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Emit:
-    """When windows are emitted; `every_ms` is for `When.TIME`."""
+    """A table's setting for when its windows are emitted. `every_ms` is for `When.TIME`."""
 
     when: When
     every_ms: int = 0

@@ -141,7 +141,7 @@ Bounds = Callable[[int], tuple[int, int]]
 
 @dataclass(frozen=True, slots=True)
 class CustomWindow:
-    """Windows that a function gives.
+    """Custom windows, whose start and end a function gives.
 
     `size_ms` is the size of the longest, and `text` is what `window_text` returns.
     """

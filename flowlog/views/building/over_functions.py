@@ -27,7 +27,9 @@ _ADDS_PER_ROW: Final = 16
 
 
 class Ranking(OverFunction):
-    """Computes `row_number`, `rank` or `dense_rank`. Its state is a count and the current rank.
+    """The window function `row_number`, `rank` or `dense_rank`.
+
+    Its state is a count and the current rank.
 
     Both stop right beyond the limit, so that a sweep ends there.
     """
@@ -111,7 +113,7 @@ def framed(fold: Fold, span: Span) -> OverFunction:
 
 
 class _UpToLastPeer(OverFunction):
-    """A frame that ends with the row's last peer, or with the partition's last row.
+    """A window function whose frame ends with the row's last peer, or the partition's last row.
 
     The state at that end is passed back to the rows that share it.
     """
@@ -134,7 +136,10 @@ class _UpToLastPeer(OverFunction):
 
 
 class _InRows(OverFunction):
-    """A ROWS frame. An end that is unbounded counts as 0 here."""
+    """The base of the window functions over a ROWS frame.
+
+    An end that is unbounded counts as 0 here.
+    """
 
     def __init__(self, fold: Fold, span: Span) -> None:
         self._fold, self._start, self._end = fold, span.start or 0, span.end or 0
@@ -147,14 +152,14 @@ class _InRows(OverFunction):
 
 
 class _Sliding(_InRows):
-    """A ROWS frame with two bounded ends, which is folded anew for each row."""
+    """A window function whose ROWS frame has two bounded ends, and is folded anew for each row."""
 
     def values(self, rows: Sequence[Placed], at: int, number: int) -> Sequence[Any] | None:
         return self._with(None, rows[max(0, at + self._start) : max(0, at + self._end + 1)])
 
 
 class _FromFirstRow(_InRows):
-    """A ROWS frame that starts at the partition's first row."""
+    """A window function whose ROWS frame starts at the partition's first row."""
 
     def forward(self, state: Any, row: Any, *, is_peer: bool) -> Any:
         return self._fold.added(state, (row,))
@@ -168,7 +173,7 @@ class _FromFirstRow(_InRows):
 
 
 class _ToLastRow(_InRows):
-    """A ROWS frame that ends at the partition's last row."""
+    """A window function whose ROWS frame ends at the partition's last row."""
 
     has_backward_state = True
 

@@ -29,7 +29,7 @@ from flowlog.views.plan import Query
 
 @dataclass(frozen=True, slots=True)
 class RowType:
-    """How the values of the columns become a row.
+    """The type of a view's output rows, and how the values of the columns become such a row.
 
     into: `dict`, or a class that takes them as they are, by `names`.
     convert: makes the row from that dict, for any other class.

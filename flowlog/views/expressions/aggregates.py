@@ -290,7 +290,7 @@ def _result_type(name: str, types: list[SqlType]) -> SqlType | None:
 
 @dataclass(frozen=True, slots=True)
 class AggregatePlan:
-    """How aggregates are computed.
+    """The plan for computing SQL aggregates: one `fl.agg`, and expressions over its results.
 
     agg: takes the rows of the input. Its results are objects of the class `output.declared`.
     output: reads those results.

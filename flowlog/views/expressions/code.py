@@ -51,7 +51,10 @@ _compile_once: Final = lru_cache(maxsize=32)(compile)
 
 @dataclass(frozen=True, slots=True)
 class TupleInput:
-    """Rows that are tuples of SQL values. With `is_bare`, a row is the value of its only column."""
+    """The description of a generated function's input rows, if they are tuples of SQL values.
+
+    With `is_bare`, a row is the value of its only column.
+    """
 
     columns: Sequence[Column]
     may_be_none: bool = False
@@ -60,7 +63,9 @@ class TupleInput:
 
 @dataclass(frozen=True, slots=True)
 class ClassInput:
-    """Rows of a declared type, whose columns are those of `columns_of`, with this `table`.
+    """The description of a generated function's input rows, if they have a declared type.
+
+    Their columns are those of `columns_of`, with this `table`.
 
     local_time: in this timestamptz, a value without a zone is in local time and not in UTC.
     """

@@ -11,7 +11,10 @@ USE_PYTHON: Final = "write it as a Python function with annotations, and call th
 
 
 class UnsupportedSqlError(TopologyError):
-    """SQL that a view cannot run. `line` and `column` count from 1, and are 0 if they are not known."""
+    """The error for SQL that a view cannot run.
+
+    `line` and `column` count from 1, and are 0 if they are not known.
+    """
 
     def __init__(self, reason: str, *, hint: str = USE_PYTHON, node: Any = None) -> None:
         self.reason = reason
@@ -40,11 +43,14 @@ def nested_too_deeply() -> UnsupportedSqlError:
 
 
 class SqlValueError(FlowlogError):
-    """A row for which an expression has no value, as with an overflow or a bad cast."""
+    """The error for a row in which an expression has no value, as by an overflow or a bad cast."""
 
 
 class SqlLimitError(SqlValueError):
-    """DuckDB may have a value that views lack, such as the year 10000. So `try_cast` fails too."""
+    """The error for a value that views lack but DuckDB may have, such as the year 10000.
+
+    So `try_cast` fails too.
+    """
 
 
 def _position(node: Any) -> tuple[int, int]:

@@ -36,7 +36,7 @@ _TIMES: Final = (*MOMENTS, "time", "interval")
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """How an aggregate is computed from all values of a group.
+    """The description of an aggregate that is computed from all values of a group.
 
     This is the `bound` of the aggregate's `Function`, whose name has all its constants.
 
@@ -56,7 +56,10 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class First:
-    """Describes the aggregate `first`, which needs only the least of the values. See `Summary` for the `ways`."""
+    """The description of the aggregate `first`, which needs only the least of the values.
+
+    See `Summary` for the `ways`.
+    """
 
     ways: tuple[tuple[bool, bool], ...]
 

@@ -62,7 +62,7 @@ class Function:
 
 
 class Expr:
-    """A column, a constant or a call."""
+    """The base class of typed expressions: a column, a constant or a call."""
 
     __slots__ = ()
     type: SqlType
@@ -144,7 +144,7 @@ class Column(Expr):
 
 @dataclass(frozen=True, slots=True)
 class Constant(Expr):
-    """A literal."""
+    """An expression that is a literal value."""
 
     value: Any
     type: SqlType
@@ -180,7 +180,7 @@ _UNITS: Final = (
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Call(Expr):
-    """An operator or a function with its arguments."""
+    """An expression that applies an operator or a function to its arguments."""
 
     function: Function
     args: tuple[Expr, ...]

@@ -37,7 +37,7 @@ from .table_over import as_table_over
 
 @dataclass(frozen=True, eq=False)
 class Clocked(Unary):
-    """The rows for which the conditions hold now, with more columns.
+    """A plan node that keeps the rows for which its conditions hold now, and adds columns.
 
     by: for a stream, the value by which an erasure finds a record here, if that is not the record's key.
     """

@@ -39,7 +39,7 @@ Pulled = tuple[Plan, list[Expr]]
 
 
 class _CorrelatedError(Exception):
-    """An outer column is read in a place that no condition can leave."""
+    """The error for an outer column that is read in a place that no condition can leave."""
 
 
 def decorrelated(plan: Plan, namer: Namer) -> Plan:

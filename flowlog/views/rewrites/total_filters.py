@@ -18,7 +18,10 @@ from flowlog.views.terms import Ref, is_call, refs
 
 @dataclass(frozen=True, eq=False)
 class TotalFilter(Join):
-    """A semi join with one row. Its condition compares a value of each side, which are `compared`."""
+    """A plan node that filters rows by a total, as a semi join with that one row.
+
+    Its condition compares a value of each side, which are `compared`.
+    """
 
     compared: tuple[Expr, Expr] = field(kw_only=True)
 

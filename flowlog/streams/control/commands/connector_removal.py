@@ -26,7 +26,10 @@ from .driver import PlannedCommand
 
 @dataclass(frozen=True, slots=True)
 class RemovalPlan:
-    """What a removal deletes. The user's data in the other system stays."""
+    """The plan of a connector's removal, with the resources that it deletes.
+
+    The user's data in the other system stays.
+    """
 
     connector: DeclaredConnector
     resources: Sequence[OutsideResource]

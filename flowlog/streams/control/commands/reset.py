@@ -67,7 +67,7 @@ FROM_START: Final = Position(Anchor.START)
 
 @dataclass(frozen=True, slots=True)
 class ResetFacts:
-    """What a reset is planned from.
+    """The facts about an app and its cluster from which a reset is planned.
 
     attempts: of a reset that has begun and not ended.
     ranges: of the partitions of the topics that the app reads.
@@ -97,7 +97,7 @@ class ResetFacts:
 
 @dataclass(frozen=True, slots=True)
 class ResetPlan:
-    """What a reset does.
+    """The plan of a reset: what it deletes, and where the next worker begins.
 
     topics: internal topics to delete.
     sources: topics whose committed offsets are deleted.

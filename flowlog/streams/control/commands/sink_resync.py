@@ -48,7 +48,7 @@ from .driver import PlannedCommand
 
 @dataclass(frozen=True, slots=True)
 class SinkRepairFacts:
-    """What a resync is planned from.
+    """The facts about a sink, its topic and its target from which a resync is planned.
 
     app: the application id of the live version.
     can_empty: the sink can delete the target's rows, and no other sink has written any.
@@ -73,7 +73,7 @@ class SinkRepairFacts:
 
 @dataclass(frozen=True, slots=True)
 class SinkRepair:
-    """What a resync does.
+    """The plan of a sink's resync.
 
     empties: it deletes all rows of the target.
     table: the table whose rows are written again; "" for a stream.

@@ -55,7 +55,7 @@ def is_snapshot_due(admin: Admin, log: ConnectorLog, source: DeclaredSource) -> 
 
 @dataclass(frozen=True, slots=True)
 class SourceRepairFacts:
-    """What a source's resync is planned from.
+    """The facts about a source and its topic from which a resync is planned.
 
     is_stream: a step or a sink takes each record of the topic for a new event.
     has_expired_keys: retention has deleted records of the topic.
@@ -71,7 +71,10 @@ class SourceRepairFacts:
 
 @dataclass(frozen=True, slots=True)
 class SourceRepair:
-    """What a source's resync does. `steps` has pairs of an action and its object, for the user."""
+    """The plan of a source's resync.
+
+    `steps` has pairs of an action and its object, for the user.
+    """
 
     takes_snapshot: bool
     steps: Sequence[tuple[str, str]]

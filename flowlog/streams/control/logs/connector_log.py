@@ -37,7 +37,7 @@ class ConnectorEvent(msgspec.Struct, frozen=True, tag=True):
 
 
 class SinkMoved(ConnectorEvent, frozen=True):
-    """A resync has the sink go on from `starts`, in a new generation.
+    """The log entry by which a resync has a sink go on from `starts`, in a new generation.
 
     forks: a position of an earlier generation beyond these offsets belongs to a lost history.
     kept: by partition, the generation that the target was in, if it keeps its rows.
@@ -53,14 +53,19 @@ class SinkMoved(ConnectorEvent, frozen=True):
 
 
 class SinkReplay(SinkMoved, frozen=True, kw_only=True):
-    """Reserves a generation for the write that replays these dead letters. No offset moves."""
+    """The log entry that reserves a generation for the write that replays these dead letters.
+
+    No offset moves.
+    """
 
     partition: int
     letters: tuple[str, ...]
 
 
 class RowsInDoubt(ConnectorEvent, frozen=True):
-    """Records that a stream's sink may have written the rows from `start` to `end` to its target.
+    """The log entry for rows that a stream's sink may have written to its target.
+
+    They are those from `start` to `end`.
 
     That holds even for rows whose dead letters still await a replay.
     generation: the target's at that time.
@@ -74,27 +79,39 @@ class RowsInDoubt(ConnectorEvent, frozen=True):
 
 
 class ResultsRepeated(ConnectorEvent, frozen=True):
-    """A reset has the app write its results again. `is_whole`: from all input that it ever had."""
+    """The log entry for a reset that has the app write its results again.
+
+    `is_whole`: from all input that it ever had.
+    """
 
     is_whole: bool
 
 
 class HistoryEnded(ConnectorEvent, frozen=True):
-    """A source with `history=True` has written all of its history."""
+    """The log entry which says that a source with `history=True` has written all of its history."""
 
 
 class SnapshotWritten(ConnectorEvent, frozen=True):
-    """The topic has rows of its source's snapshot. This outlasts the source's positions."""
+    """The log entry which says that the topic has rows of its source's snapshot.
+
+    This outlasts the source's positions.
+    """
 
 
 class SourceResync(ConnectorEvent, frozen=True):
-    """Asks a source for a new snapshot; or, without a `request` id, to go on after its removal."""
+    """The log entry that asks a source for a new snapshot.
+
+    Without a `request` id, it asks the source to go on after its removal.
+    """
 
     request: str
 
 
 class ConnectorRemoved(ConnectorEvent, frozen=True):
-    """Written before a removal, and again after it. `has_gap`: the connector cannot simply go on."""
+    """The log entry for a connector's removal, written before it and again after it.
+
+    `has_gap`: the connector cannot simply go on.
+    """
 
     name: str
     has_gap: bool
@@ -102,7 +119,10 @@ class ConnectorRemoved(ConnectorEvent, frozen=True):
 
 
 class Recomputing(ConnectorEvent, frozen=True):
-    """`flowlog dev` or `flowlog run` begins or ends a recompute that no other worker could finish."""
+    """The log entry for the start or the end of a recompute that no other worker could finish.
+
+    `flowlog dev` or `flowlog run` writes it.
+    """
 
     is_done: bool
 
@@ -122,7 +142,7 @@ _EVENTS: Any = (
 
 
 class ConnectorLog(ControlLog[ConnectorEvent]):
-    """The events of an app's connectors, with look-ups among those that have been read."""
+    """The control log of an app's connector events, with look-ups among those read so far."""
 
     def __init__(self, admin: Admin, app: str) -> None:
         super().__init__(admin, connector_log_topic(app), _EVENTS)

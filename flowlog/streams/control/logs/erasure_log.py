@@ -25,7 +25,7 @@ from .event_secrets import destroy_secrets
 
 
 class ErasureLog(ControlLog[Erasure | ErasureCut]):
-    """An app's erasure requests and their cuts.
+    """The control log of an app's erasure requests and their cuts.
 
     The workers take one request after the other, so `cuts[n]` ends `requests[n]`.
     """

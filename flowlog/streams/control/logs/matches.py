@@ -58,7 +58,7 @@ def may_pass(error: Exception) -> bool:
 
 
 class _MatchLog(ControlLog[Changes]):
-    """The topics that match the app's patterns, as the logged changes add up."""
+    """The control log whose changes add up to the topics that match the app's patterns."""
 
     matches: Matches = ()
 

@@ -22,7 +22,7 @@ from .stored_views import with_view_plans
 
 
 class PlacementEntry(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A new placement, or a note that one partition of a changelog has been split.
+    """A log entry: a new placement, or a note that one partition of a changelog has been split.
 
     `split`: a changelog, a partition whose rows have moved, and the number of that placement.
     """
@@ -32,7 +32,7 @@ class PlacementEntry(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class PlacementLog(ControlLog[PlacementEntry]):
-    """The app's current placement, and the partitions that have been split.
+    """The control log that has the app's current placement, and the partitions that were split.
 
     Only the holder of the reset lock writes it.
     """

@@ -72,7 +72,7 @@ def is_gathering_forbidden(admin: Admin, app: str, topics: Collection[str]) -> b
 
 
 class _Version:
-    """What the cluster has of the version with one application id."""
+    """A look-up of the views that the cluster has for one version, by its application id."""
 
     def __init__(self, admin: Admin, app: str, partition_counts: Mapping[str, int]) -> None:
         self._admin, self._app, self._counts = admin, app, partition_counts

@@ -49,7 +49,7 @@ class TypeEntry(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TypeLog(ControlLog[TypeEntry]):
-    """The latest `TypeEntry` of each topic."""
+    """The control log that has the latest `TypeEntry` of each topic."""
 
     def __init__(self, admin: Admin, topic: str) -> None:
         super().__init__(admin, topic, TypeEntry)

@@ -65,7 +65,7 @@ class ChangeRoute:
 
 @dataclass(frozen=True, slots=True)
 class ChangePlan:
-    """What `flowlog app plan` shows.
+    """The plan for deploying new code, which `flowlog app plan` shows.
 
     findings: each with its whole remedy.
     can_start: workers with this code would start now.

@@ -67,7 +67,7 @@ RebuildKind = Literal["rebuild", "promote", "rollback"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RebuildOptions:
-    """What the user has asked for.
+    """The options that the user has given for a rebuild, a promotion or a rollback.
 
     kind: a rebuild starts from nothing. The others go on from the version's own commits.
     tables: recompute only these, and what `kept_stores` adds; all if empty.
@@ -89,7 +89,7 @@ class RebuildOptions:
 
 @dataclass(frozen=True, slots=True)
 class RebuildFacts:
-    """What a rebuild is planned from.
+    """The facts about an app's versions and their input from which a rebuild is planned.
 
     inventory, letters, state: of the live version. The letters are the open ones.
     followed: the topics that its workers read; empty if it has no workers.
@@ -107,7 +107,7 @@ class RebuildFacts:
 
 @dataclass(frozen=True, slots=True)
 class RebuildPlan:
-    """What a rebuild does.
+    """The plan of a rebuild: what it copies, reads again and later deletes.
 
     topics: of the live version, to be deleted some time after it has been replaced.
     state: the folders of its tables on this machine.

@@ -30,7 +30,10 @@ class RowPair(NamedTuple):
 
 
 class ChangelogPair:
-    """The latest rows of a store in two versions, as far as it has read. A missing topic is empty."""
+    """A comparison of a store's changelogs in two versions.
+
+    It has the latest rows of each, as far as it has read. A missing topic is empty.
+    """
 
     def __init__(
         self, admin: Admin, old: str, new: str, *, by_partition: bool = False, is_raw: bool = False

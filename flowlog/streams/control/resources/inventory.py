@@ -189,7 +189,7 @@ class Inventory:
 
 @dataclass(frozen=True, slots=True)
 class Commits:
-    """What a group has committed.
+    """The commits of an app's consumer group, divided into three kinds.
 
     positions: of the app's tasks, by topic and partition.
     fresh: partitions with `NOTHING_READ`.

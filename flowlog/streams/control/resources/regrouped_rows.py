@@ -161,7 +161,7 @@ class _GroupCheck:
 
 
 class _CodeFailedError(Exception):
-    """A function or a type of the app has raised the error in `args`."""
+    """A wrapper for the error, in `args`, that a function or a type of the app has raised."""
 
 
 @contextmanager

@@ -112,7 +112,7 @@ class OverFunction(ABC):
 
 @dataclass(frozen=True, slots=True)
 class OverRules:
-    """The order and the functions of one OVER.
+    """The settings of an OVER step: its sort order and its functions.
 
     `order_of` gives the sort values of a row as bytes, or raises if a function could not take it.
     """

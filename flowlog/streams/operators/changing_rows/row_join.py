@@ -86,7 +86,7 @@ class _Work(msgspec.Struct, array_like=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class JoinRules:
-    """Which rows a join matches, and which it emits.
+    """The settings of a join: which rows it matches, and which it emits.
 
     `condition` takes the encoded left and right row.
 

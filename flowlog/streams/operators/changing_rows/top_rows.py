@@ -24,7 +24,7 @@ from .sorted_rows import Counted, SortedRows, list_of
 
 @dataclass(frozen=True, slots=True)
 class TopRules:
-    """Which rows of a key are emitted.
+    """The settings of a top-N step, which say which rows of a key are emitted.
 
     ties_descend: among rows with equal sort values, the greatest identity is first.
     is_numbered: each row is emitted with its rank; see `numbered_serde`.

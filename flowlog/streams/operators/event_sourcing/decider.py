@@ -67,7 +67,10 @@ _SKIPS: Final = "%s skips commands that it has decided before"
 
 
 class Snapshot(NamedTuple):
-    """What is stored for a key. `state` is encoded, so no function can change it by accident."""
+    """A key's stored state, with its version and its last command's offset.
+
+    `state` is encoded, so no function can change it by accident.
+    """
 
     version: int
     command_offset: int
@@ -176,7 +179,7 @@ class EventMessage:
 
 
 class Decider(KeyedStates):
-    """One partition of an aggregate.
+    """The operator that decides the commands of one partition of an aggregate.
 
     It gets the raw records of all three topics, and emits events.
     """

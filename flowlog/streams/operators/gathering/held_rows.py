@@ -39,7 +39,7 @@ HELD_ROWS_LAYOUT: Final = StoreLayout(RowKind("held row", PARTITION, Expiry.WHEN
 
 
 class Hold(IntEnum):
-    """What a view's table shows, given the rows that are held for it."""
+    """The status of a view's table: what it shows, given the rows that are held for it."""
 
     NONE = 0
     """The table shows the latest answer."""

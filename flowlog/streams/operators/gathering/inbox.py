@@ -58,7 +58,7 @@ class _WaitingPart(NamedTuple):
 
 
 class Inbox(Operator):
-    """Takes the records of the gather topic, and emits a `Delivery` for each load."""
+    """The operator that reads the gather topic, and emits a `Delivery` for each load."""
 
     def __init__(self, store: Store, changelog_ids: Mapping[str, str]) -> None:
         """`changelog_ids`: for each channel that this code has, the id that its loads must name."""

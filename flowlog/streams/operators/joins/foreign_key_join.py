@@ -137,7 +137,9 @@ def subscribe(
 
 
 class Subscriptions(Operator):
-    """One partition of the right side: which left rows refer to which foreign key.
+    """The operator for one partition of the join's right side.
+
+    It keeps which left rows refer to which foreign key.
 
     In the store, and the same in the changelog:
 
@@ -271,7 +273,7 @@ class Subscriptions(Operator):
 
 
 class ForeignKeyResults(Table):
-    """One partition of the joined table: the newest answer about each left row.
+    """The operator for one partition of the joined table: the newest answer about each left row.
 
     In the store, and the same in the changelog:
 

@@ -1,6 +1,15 @@
-"""Buffers one side's records of a stream-stream join, for as long as the other side may match them.
+"""The buffer in which a join of two streams keeps one side's records while they may still match.
 
-Suppose that rows are kept for 10 s and fit the memory, and that a commit follows each line:
+A buffered record is a *row*. Rows that arrive together form a *batch*, and batches expire in their
+order. A batch is written to the state store in one of two forms.
+
+While all rows fit in memory, a whole batch is stored as one value, a *pack*. Its key has a number,
+the *slot*. A new pack takes the lowest free slot, and so overwrites a pack that has expired. That
+way the changelog gets few deletes.
+
+    0xff | side, uint8 | slot, uint32      ->  the rows, as msgpack
+
+Suppose that rows are kept for 10 s and fit in memory, and that a commit follows each line:
 
     stream time   new rows, as key@time   slot 0      slot 1
     2 s           a@1 b@2                 a@1 b@2
@@ -8,17 +17,13 @@ Suppose that rows are kept for 10 s and fit the memory, and that a commit follow
     12 s                                  a@1 b@2     a@8      a@1 stays until b@2 expires
     14 s          b@13 c@14               b@13 c@14   a@8      the slot is reused, with no delete
 
-Rows that arrive together form a batch. While all rows fit the memory, a batch is stored as one *pack*, in
-the lowest free slot. A new pack takes the slot of one that has expired, so the changelog gets few deletes.
+A pack cannot be found by a record's key. So a batch that may have to leave memory is stored as
+*single rows* instead, of which a scan reads only the times that it needs. Releases up to 0.2.0 have
+only this form.
 
-    0xff | side, uint8 | slot, uint32      ->  the rows, as msgpack
+    key length, uint32 | key … | side, uint8 | timestamp ms, int64 | sequence, uint64  ->  the value
 
-A pack cannot be found by a record's key. So batches that may have to leave the memory are stored as
-*single rows*, of which a scan reads only the times that it needs. Releases up to 0.2.0 have only these.
-
-    key length, uint32 | key … | side, uint8 | timestamp ms, int64 | sequence, uint64      ->  the value
-
-Batches expire in their order. Rows that have left the memory are *cold*, and a sweep of the store expires them.
+Rows that have left memory are *cold*. A *sweep* scans the store, and deletes the expired ones.
 """
 
 from __future__ import annotations
@@ -62,7 +67,10 @@ _decode_pack: Final = msgspec.msgpack.Decoder(list[Buffered]).decode
 
 
 class _Packs:
-    """Lists and filters the keys in a join's stored pack, to repartition the store or to erase a key."""
+    """The `Packing` of a join's store, which lists and filters the keys in a pack.
+
+    That serves to repartition the store or to erase a key.
+    """
 
     def owners(self, value: bytes) -> set[bytes]:
         return set(map(_KEY, _decode_pack(value)))
@@ -80,7 +88,10 @@ JOIN_LAYOUT: Final = StoreLayout(
 
 @dataclass(slots=True, eq=False)
 class _Batch:
-    """Rows in the order of their sequences. `slot` is None unless they are stored as a pack."""
+    """A batch of buffered rows that arrived together, in the order of their sequences.
+
+    `slot` is None unless they are stored as a pack.
+    """
 
     rows: list[Buffered]
     last_sequence: int

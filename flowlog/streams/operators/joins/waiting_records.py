@@ -24,7 +24,10 @@ Waiting = tuple[int, int, bytes, bytes, Any]
 
 
 class _Message(ParkedMessage, array_like=True):
-    """The source message of a spilled record, as it is read back."""
+    """A copy of the Kafka message that a waiting record came from, as read back from disk.
+
+    It is written as a `ParkedMessage` when the record is spilled.
+    """
 
     header_pairs: list[tuple[str, Any]]
     """A cluster in memory passes on headers of any type."""

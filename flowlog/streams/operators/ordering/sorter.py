@@ -62,7 +62,10 @@ def _key_in(row_key: bytes) -> bytes:
 
 
 class _Packs:
-    """Lists and filters the keys in a sorter's stored pack, to repartition the store or to erase a key."""
+    """The `Packing` of a sorter's store, which lists and filters the keys in a pack.
+
+    That serves to repartition the store or to erase a key.
+    """
 
     def owners(self, value: bytes) -> set[bytes]:
         return {_key_in(row_key) for row_key, _ in _decode_pack(value)}
@@ -82,7 +85,7 @@ Rank = Callable[[Any], Any]
 
 
 class _Held(msgspec.Struct, array_like=True, gc=False):
-    """A waiting record, as it is stored.
+    """The stored form of a record that waits in the sorter.
 
     value: True if it is the message's, and None for a delete.
     """
@@ -97,7 +100,10 @@ _decode: Final = msgspec.msgpack.Decoder(_Held).decode
 
 
 class Sorter(Operator):
-    """One partition of `in_order`. The value of a delete is None on the way in."""
+    """The operator that sorts one partition's records for `in_order`.
+
+    The value of a delete is None on the way in.
+    """
 
     pack_rows_min: ClassVar[int] = 64
     """Fewer rows are stored singly: their pack would be opened long before most of them are due."""

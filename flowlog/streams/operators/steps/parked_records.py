@@ -29,14 +29,14 @@ RECORD_MAX_BYTES: Final = 500_000
 
 
 class ParkedMessage(StoredMessage, array_like=True):
-    """The source message of a record that waits in a store."""
+    """A copy of the Kafka message that a record came from, while the record waits in a store."""
 
     era: int
     """See `EraMessage`."""
 
 
 class _Parked(msgspec.Struct, array_like=True):
-    """A waiting record, as it is stored.
+    """The stored form of a record that waits while timers fire.
 
     is_later: it came after the time that made the timers due.
     """

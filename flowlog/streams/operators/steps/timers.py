@@ -27,14 +27,14 @@ PopDue = Callable[[int], tuple[bytes, int, bytes] | None]
 
 @dataclass(frozen=True, slots=True)
 class Fired:
-    """Stands for the value where a timer, and not a record, calls the step."""
+    """A placeholder for the value where a timer, and not a record, calls the step."""
 
     name: str
 
 
 @dataclass(eq=False, slots=True)
 class TimerCause:
-    """Stands for the source message of a timer's call and of its results, for `ctx.id`."""
+    """A stand-in for the source message of a timer's call and of its results, for `ctx.id`."""
 
     step: str
     name: str

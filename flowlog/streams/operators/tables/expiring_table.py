@@ -44,7 +44,7 @@ def read_at(
 
 
 class Aging:
-    """Finds the keys of a store that may have expired."""
+    """The periodic scan that finds the keys of a store that may have expired."""
 
     def __init__(self, store: Store, ttl_ms: int) -> None:
         self.has_work_left = False
@@ -94,7 +94,10 @@ class Aging:
 
 
 class ExpiringStates(KeyedStates):
-    """One partition of states with a `ttl`; subclasses change the states and keep `now_ms`."""
+    """The base of the operators for one partition of states with a `ttl`.
+
+    Subclasses change the states and keep `now_ms`.
+    """
 
     def __init__(self, *arguments: Any, ttl_ms: int, stream_time_ms: int, **options: Any) -> None:
         """`stream_time_ms` is the task's, as of the last commit; the others: see `KeyedStates`."""

@@ -180,7 +180,7 @@ class KeyedStates(Table):
 
 
 class KeyedTable(KeyedStates):
-    """A table without windows."""
+    """The operator for one partition of a table without windows."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         """The arguments are those of `KeyedStates`."""

@@ -275,11 +275,11 @@ def _is_retried(retry: Retry, error: Exception) -> bool:
 
 
 class CallTimeoutError(TimeoutError):
-    """An attempt took longer than its step's `timeout=`."""
+    """The error for an attempt that took longer than its step's `timeout=`."""
 
 
 class BatchResultsError(ValueError):
-    """A batch function has returned results that do not fit its records.
+    """The error for a batch function whose results do not fit its records.
 
     Another attempt would repeat the batch's effects, and fail again.
     """

@@ -105,7 +105,10 @@ class Call:
 
 
 class Pause(NamedTuple):
-    """A step starts no attempt before `until_s`, because one has raised `RetryLaterError`."""
+    """A pause of a step, one of whose attempts has raised `RetryLaterError`.
+
+    The step starts no attempt before `until_s`.
+    """
 
     until_s: float
     reason: str

@@ -96,7 +96,7 @@ def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> Work:
 
 @dataclass
 class _UnmovedOffsetError(Exception):
-    """After a write, the writer still gives the offset from before."""
+    """The error for a sink's writer that still gives the earlier offset after a write."""
 
     run: SinkRun
     batch: SinkBatch

@@ -39,7 +39,7 @@ _OLDER_THAN_ROWS: Final = (
 
 
 class Snapshots:
-    """Follows the positions of the sources that the app's tables have to wait for."""
+    """A watcher of the positions of the sources that the app's tables have to wait for."""
 
     def __init__(self, admin: Admin, topology: Topology) -> None:
         self._clock, self._uses, ranges = admin.clock, _Uses(topology), {}

@@ -43,7 +43,7 @@ from flowlog.streams.topology.upkeep.replay import routes
 
 
 class Backfills(Share):
-    """One task's backfills.
+    """The backfill job's state in one task: the earlier records that its targets lack.
 
     It holds the input while it reads earlier records, and holds the queries as of the last commit.
     """

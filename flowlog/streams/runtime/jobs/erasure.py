@@ -28,7 +28,7 @@ from .job import IsOver, Job, JobTools, Need, follow
 
 
 class ErasureShare(Share):
-    """A task's progress in erasures.
+    """The job's state in one task: its progress in erasures.
 
     It holds the input while the task is behind or has paused, and the time during a search.
     """

@@ -33,7 +33,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
 class HistoryHold(Share):
-    """Stops the time of one task's steps while a source's history is read.
+    """The job's state in one task, which stops the steps' time while a source's history is read.
 
     It also delays the handover to a new version of the app, which must close a history's windows first.
     """

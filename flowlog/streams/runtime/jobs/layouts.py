@@ -36,7 +36,7 @@ _ENTRY_BYTES: Final = 17  # beside a name in a commit: its quotes, and a time
 
 
 class LayoutShare(Share):
-    """Which layouts a task's stores may use, and do use.
+    """The job's state in one task: which layouts its stores may use, and do use.
 
     While stores give up their panes, it holds the input, the time and the queries of these.
     """

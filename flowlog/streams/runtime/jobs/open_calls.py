@@ -40,7 +40,7 @@ _LOST: Final = "%s lacks %d records that waited in %s, task %s. They get no resu
 
 
 class CallsShare(Share):
-    """Stores and loads one task's waiting records.
+    """The job's state in one task, which stores and loads that task's waiting records.
 
     It holds the task's input and time until the stored rows are read.
     """

@@ -54,7 +54,7 @@ _TRANSPORT_HEADERS: Final = (TIME_HEADER, DELETE_HEADER)
 
 
 class _ObstacleError(Exception):
-    """The letter cannot be replayed, and nothing has changed."""
+    """The error for a dead letter that cannot be replayed. Nothing has changed."""
 
 
 def place_of(

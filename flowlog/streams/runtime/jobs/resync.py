@@ -52,7 +52,7 @@ _OTHER_KEYS: Final = (
 
 
 class ResyncShare(Share):
-    """A task's progress in resyncs. It never pauses the task."""
+    """The job's state in one task: its progress in resyncs. It never pauses the task."""
 
     def __init__(self, task: Task, progress: ResyncProgress) -> None:
         super().__init__(task)

@@ -48,7 +48,7 @@ class StepCounts:
 
 @dataclass(frozen=True, slots=True)
 class TaskCounts:
-    """What one task has committed in this worker.
+    """The counts of the records that one task has committed in this worker.
 
     topics: how many records it has read of each. Those of repartition topics include watermark records.
     steps: by name, those that have counted anything. A record that cannot be decoded, or has no

@@ -40,7 +40,7 @@ _STANDARD_ERROR: Final = 2
 
 
 class _Records(NamedTuple):
-    """Records of one partition. Both offsets are inclusive."""
+    """A range of offsets in one partition. Both offsets are inclusive."""
 
     topic: str
     partition: int

@@ -31,7 +31,10 @@ RANKING_PARAMETERS: Final = ("group", "at", "wait", "stale_ok")
 
 
 class QueryParameters:
-    """Query parameters. A misspelled name is refused; others are ignored, with `warnings`."""
+    """A reader of the query parameters of one HTTP request.
+
+    A misspelled name is refused; others are ignored, with `warnings`.
+    """
 
     def __init__(
         self, request: Request, known: Collection[str], repeated: str | None = None

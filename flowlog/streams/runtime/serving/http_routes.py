@@ -96,7 +96,7 @@ if TYPE_CHECKING:
 
 
 class _KeyConvertor(PathConvertor):
-    """Matches the rest of a path as a key."""
+    """A converter for URL routes that matches the rest of a path as a key."""
 
     regex = "(?s:.*)"  # A key may have newlines too.
 

@@ -1,17 +1,20 @@
-"""Starts the calls of async steps for messages that are still in a task's input buffer.
+"""Keeps async steps busy: calls their functions early, for messages that a task has yet to process.
 
-A *call* is one run of a step's user function, beside the worker's loop. A *segment* is a run of
-consecutive steps that is compiled into one generated function. A *stage* is a step that buffers rows,
-such as a table, a join or an async step.
+A *call* is one run of a step's user function, beside the worker's loop. `LookAhead` starts calls
+for the messages that wait in the task's input buffer, so the worker's pool of calls stays full.
 
-The task takes a message only when its calls have ended. So stores, outputs and time never get ahead of
-the first unfinished record, the task can commit at any moment, and the pool stays full meanwhile.
+The task takes a message from that buffer only when the message's calls have ended. So stores,
+outputs and time never get ahead of the first unfinished record, and the task can commit at any
+moment. A commit also stores the results of the calls that have ended for later messages, so that a
+restart does not repeat them.
 
-This works for a step that gets its records from a topic through filters, `by=` and plain functions
-without `fl.Ctx`. Those are called here, once; the generated code gets their recorded results. Other
-async steps start their calls when they get the rows; see `CallQueue`.
+This works for an async step that gets its records from a topic through filters, `by=` and plain
+functions without `fl.Ctx`. Those functions are called here, once. When the task takes the message,
+its generated code gets their recorded results. Other async steps start their calls only when the
+rows reach them; see `CallQueue`.
 
-A commit stores the results of the calls that have ended ahead of it, so that a restart does not repeat them.
+A *segment* is a run of consecutive steps that is compiled into one generated function. A *stage* is
+a step that buffers rows, such as a table, a join or an async step.
 """
 
 from __future__ import annotations
@@ -48,7 +51,10 @@ It also does so while fewer than four calls wait for each place.
 
 @dataclass(slots=True)
 class _Seen:
-    """A buffered message that was processed early: its plain steps' results or errors, and its calls."""
+    """The notes on a buffered message that was processed early.
+
+    They have its plain steps' results or errors, and its calls.
+    """
 
     message: Any
     size_bytes: int
@@ -58,7 +64,7 @@ class _Seen:
 
 
 class LookAhead:
-    """Starts the calls of async steps early, for the messages in one input buffer of a task.
+    """A reader that runs ahead of a task in one input buffer, and starts async steps' calls early.
 
     It is false if no step there can run ahead.
     """

@@ -24,7 +24,7 @@ class _Sink(NamedTuple):
 
 
 class SinkAnswers:
-    """The sinks of one task that take whole answers.
+    """The writer of answer marks for those sinks of one task that take whole answers.
 
     Those whose topic has several partitions are left out: each partition is written by itself.
     """

@@ -48,7 +48,7 @@ ALL: Final = 2**31
 
 
 class Task:
-    """Runs one sub-topology over the messages of one partition of its topics."""
+    """A worker's unit of work: it runs one sub-topology over one partition of its topics."""
 
     def __init__(
         self,

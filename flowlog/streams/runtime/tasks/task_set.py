@@ -42,7 +42,10 @@ TakeCopy = Callable[[StoreNode, int], Store | None]
 
 
 class DamagedStoreError(StateError):
-    """A query has met damage in a store. It is restored when the worker starts its tasks again."""
+    """The error of a query that has met damage in a store.
+
+    The store is restored when the worker starts its tasks again.
+    """
 
     def __init__(self, name: str, store: Store) -> None:
         super().__init__(

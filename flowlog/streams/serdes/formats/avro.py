@@ -32,7 +32,7 @@ _TIMES: Final = "date", "time", "local-timestamp"
 
 
 class Avro:
-    """Writes and reads the values of one type as Avro."""
+    """The implementation of `fl.avro`, which writes and reads the values of one type as Avro."""
 
     def __init__(
         self, kind: Any, text: str | None, scale: Scale | None, registration: Registration

@@ -49,7 +49,7 @@ _ENDS_OF_TIME: Final = tuple(
 
 @dataclass(frozen=True)
 class Columns:
-    """Converts the values of columns.
+    """A converter of Debezium's column values to Python values.
 
     Its fields are the options of `fl.debezium` for records without a schema.
     """

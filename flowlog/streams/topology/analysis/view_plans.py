@@ -24,7 +24,7 @@ from .delays import is_guarded
 
 
 class _Obstacle(NamedTuple):
-    """Why a view is partitioned, and the change of the code that lets it be gathered."""
+    """The reason why a view is partitioned, and the change of the code that lets it be gathered."""
 
     reason: str = ""
     remedy: str = ""
@@ -63,7 +63,11 @@ def plan_views(
 
 
 class _Planner:
-    """Begins with the views that could show a false row, and takes out those that cannot be gathered."""
+    """The planner that chooses which views are gathered.
+
+    It begins with the views that could show a false row, and takes out those that cannot be
+    gathered.
+    """
 
     def __init__(
         self,

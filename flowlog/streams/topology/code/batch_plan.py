@@ -67,7 +67,7 @@ class BatchStep:
 
 @dataclass(frozen=True, slots=True)
 class BatchPlan:
-    """How a task processes a batch as columns.
+    """The plan by which a task processes a batch as columns.
 
     It has either a `frame_step` or `steps`. `time` is None if the messages' timestamps count.
     """
@@ -90,7 +90,10 @@ class BatchPlan:
 
 
 class _NeedsRecordsError(Exception):
-    """A step, a function or a type needs the records one by one."""
+    """The exception that rules out a columnar plan.
+
+    A step, a function or a type needs the records one by one.
+    """
 
 
 def plan_batches(topology: Topology, sub_topology: SubTopology) -> BatchPlan | None:

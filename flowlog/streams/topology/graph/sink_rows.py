@@ -19,7 +19,10 @@ MIGRATED_HEADER: Final = "flowlog.migrated"
 
 
 class SupersededRowError(Exception):
-    """An unreadable row of a derived table. The topic gets its key again when the parent is migrated."""
+    """The error for an unreadable row of a derived table.
+
+    The topic gets its key again when the parent is migrated.
+    """
 
 
 def migrated_headers(table: StoreNode) -> Headers:

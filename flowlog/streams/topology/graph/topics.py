@@ -89,7 +89,9 @@ class Topic(Generic[K, V]):
 
 
 class Channel(Topic[Any, Any]):
-    """Stands for the repartition topic of a gathered view's hop. It does not exist on the cluster.
+    """A stand-in for the repartition topic of a gathered view's hop.
+
+    It does not exist on the cluster.
 
     Its rows travel in the parcels of the `carrier`, to a store that has the `changelog`.
     """
@@ -107,7 +109,7 @@ def carrier_of(topic: Topic[Any, Any]) -> Topic[Any, Any]:
 
 
 class TopicPattern(Topic[Any, Any]):
-    """Stands for all topics whose whole name matches; see `patterns`.
+    """A regular expression that stands for all topics whose whole name matches; see `patterns`.
 
     Its name is the pattern between slashes. `partitions` is for the repartition topics behind it.
     """

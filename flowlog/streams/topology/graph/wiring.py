@@ -38,7 +38,7 @@ class Fact:
 
 @dataclass(frozen=True)
 class Named(Fact):
-    """The name of a state's serde, which lists its columns."""
+    """The fact that names a state's serde. That name lists its columns."""
 
     form = "{name}"
     name: str
@@ -46,7 +46,7 @@ class Named(Fact):
 
 @dataclass(frozen=True)
 class RowsOf(Fact):
-    """The store is computed from the rows of this table."""
+    """The fact that the store is computed from the rows of this table."""
 
     form = "rows of {table}"
     table: str
@@ -54,7 +54,7 @@ class RowsOf(Fact):
 
 @dataclass(frozen=True)
 class Input(Fact):
-    """How records reach a step: directly, through a repartition topic, or as a stream.
+    """The fact of how records reach a step: directly, through a repartition topic, or as a stream.
 
     The app may put a key in another partition than its producer did.
     """
@@ -65,7 +65,7 @@ class Input(Fact):
 
 @dataclass(frozen=True)
 class OnSide(Fact):
-    """The side of a join, left or right, that a topic, a table or an `Input` is on."""
+    """The fact that a topic, a table or an `Input` is on the left or the right side of a join."""
 
     form = "{what} on the {side}"
     what: str
@@ -74,7 +74,7 @@ class OnSide(Fact):
 
 @dataclass(frozen=True)
 class ViewSql(Fact):
-    """The store belongs to an SQL view with this plan."""
+    """The fact that the store belongs to an SQL view with this plan."""
 
     form = "the SQL of view {view} with the plan {digest}"
     view: str
@@ -83,14 +83,17 @@ class ViewSql(Fact):
 
 @dataclass(frozen=True)
 class ExactRounding(Fact):
-    """The store's view rounds floats as DuckDB does, which releases up to 0.4.0 cannot."""
+    """The fact that the store's view rounds floats as DuckDB does.
+
+    Releases up to 0.4.0 cannot do that.
+    """
 
     form = "the exact rounding of floats"
 
 
 @dataclass(frozen=True)
 class Gathered(Fact):
-    """The store is in the views' task, and so has a single partition."""
+    """The fact that the store is in the views' task, and so has a single partition."""
 
     form = "a place in the task of the gathered views"
 
@@ -100,14 +103,14 @@ class Gathered(Fact):
 
 @dataclass(frozen=True)
 class EmitsEvery(Fact):
-    """The table holds its updates back with `emit=fl.every()`."""
+    """The fact that the table holds its updates back with `emit=fl.every()`."""
 
     form = "emit=fl.every()"
 
 
 @dataclass(frozen=True)
 class ClosesAfter(Fact):
-    """Windows are emitted when they close, after this wait.
+    """The fact that windows are emitted when they close, after this wait.
 
     With another wait, windows would close twice or never.
     """
@@ -119,7 +122,7 @@ class ClosesAfter(Fact):
 
 @dataclass(frozen=True)
 class MapKeys(Fact):
-    """The type of the keys in an `fl.StateMap`."""
+    """The fact that the keys in an `fl.StateMap` have this type."""
 
     form = "fl.StateMap keys of type {type_name}"
     type_name: str
@@ -127,14 +130,14 @@ class MapKeys(Fact):
 
 @dataclass(frozen=True)
 class Events(Fact):
-    """The store is that of an aggregate of events."""
+    """The fact that the store is that of an aggregate of events."""
 
     form = "events"
 
 
 @dataclass(frozen=True)
 class Erasable(Fact):
-    """The aggregate is erasable."""
+    """The fact that the aggregate is erasable."""
 
     form = "erasable=True"
 
@@ -144,7 +147,7 @@ class Erasable(Fact):
 
 @dataclass(frozen=True)
 class JoinOption(Fact):
-    """The option by which a join pairs records in time."""
+    """The fact that a join pairs records in time by this option."""
 
     form = "{option}="
     option: Literal["history", "within"]
@@ -152,7 +155,7 @@ class JoinOption(Fact):
 
 @dataclass(frozen=True)
 class HeldToJoin(Fact):
-    """How long a join holds the records of each side."""
+    """The fact that a join holds the records of each side for so long."""
 
     form = "records held for {left_ms} and {right_ms} ms"
     left_ms: int
@@ -161,7 +164,7 @@ class HeldToJoin(Fact):
 
 @dataclass(frozen=True)
 class VersionsOf(Fact):
-    """The tables whose earlier rows a join keeps."""
+    """The fact that a join keeps the earlier rows of these tables."""
 
     form = "versions of {tables}"
     tables: str
@@ -169,7 +172,7 @@ class VersionsOf(Fact):
 
 @dataclass(frozen=True)
 class JoinedTables(Fact):
-    """The two tables of a join by key, and the kind of join."""
+    """The fact that a join by key has these two tables, and is of this kind."""
 
     form = '{left} and {right}, how="{how}"'
     left: str
@@ -179,7 +182,7 @@ class JoinedTables(Fact):
 
 @dataclass(frozen=True)
 class ForeignKey(Fact):
-    """The field that holds a join's foreign key."""
+    """The fact that this field holds a join's foreign key."""
 
     form = 'fk="{field}"'
     field: str
@@ -187,7 +190,7 @@ class ForeignKey(Fact):
 
 @dataclass(frozen=True)
 class ForeignTable(Fact):
-    """The table that a foreign key refers to, and the kind of join."""
+    """The fact that a foreign key refers to this table, in a join of this kind."""
 
     form = '{table}, how="{how}"'
     table: str
@@ -199,7 +202,7 @@ class ForeignTable(Fact):
 
 @dataclass(frozen=True)
 class HeldToSort(Fact):
-    """How long a sorter holds its records."""
+    """The fact that a sorter holds its records for so long."""
 
     form = "records held for {wait_ms} ms, to be sorted"
     wait_ms: int
@@ -207,7 +210,7 @@ class HeldToSort(Fact):
 
 @dataclass(frozen=True)
 class IdsIn(Fact):
-    """The field that holds the id of each record."""
+    """The fact that this field holds the id of each record."""
 
     form = "ids in {field}"
     field: str
@@ -215,7 +218,7 @@ class IdsIn(Fact):
 
 @dataclass(frozen=True)
 class Lag(Fact):
-    """How many records a `lag` looks back."""
+    """The fact that a `lag` looks back so many records."""
 
     form = "lag({distance})"
     distance: int
@@ -223,14 +226,14 @@ class Lag(Fact):
 
 @dataclass(frozen=True)
 class OverAllTimes(Fact):
-    """A running aggregate covers all earlier times."""
+    """The fact that a running aggregate covers all earlier times."""
 
     form = "all earlier times"
 
 
 @dataclass(frozen=True)
 class OverDuration(Fact):
-    """A running aggregate covers this duration."""
+    """The fact that a running aggregate covers this duration."""
 
     form = "over={duration}"
     duration: str
@@ -238,7 +241,7 @@ class OverDuration(Fact):
 
 @dataclass(frozen=True)
 class OverRows(Fact):
-    """A running aggregate covers these rows."""
+    """The fact that a running aggregate covers these rows."""
 
     form = "rows={rows}"
     rows: int | str
@@ -246,7 +249,7 @@ class OverRows(Fact):
 
 @dataclass(frozen=True)
 class CountWindows(Fact):
-    """The size and the step of windows that count records."""
+    """The fact that windows which count records have this size and step."""
 
     form = "windows of {size} records, every {every}"
     size: int
@@ -258,7 +261,7 @@ class CountWindows(Fact):
 
 @dataclass(frozen=True)
 class RowJoin(Fact):
-    """The kind of a join of changing rows."""
+    """The fact that a join of changing rows is of this kind."""
 
     form = 'how="{how}"'
     how: str
@@ -266,7 +269,7 @@ class RowJoin(Fact):
 
 @dataclass(frozen=True)
 class RowJoinWithCondition(Fact):
-    """The kind of a join of changing rows that also has a condition."""
+    """The fact that a join of changing rows is of this kind, and also has a condition."""
 
     form = 'how="{how}" and a condition'
     how: str
@@ -274,7 +277,7 @@ class RowJoinWithCondition(Fact):
 
 @dataclass(frozen=True)
 class TopRows(Fact):
-    """How many top rows a step emits, and how it breaks ties."""
+    """The fact that a step emits so many top rows, and breaks ties in this way."""
 
     form = "{size} rows, among equals the {first} key first"
     size: int
@@ -283,7 +286,7 @@ class TopRows(Fact):
 
 @dataclass(frozen=True)
 class TopRowsWithRanks(Fact):
-    """Like `TopRows`, for a step that also emits the ranks."""
+    """The same fact as `TopRows`, for a step that also emits the ranks."""
 
     form = "{size} rows and ranks, among equals the {first} key first"
     size: int
@@ -292,7 +295,7 @@ class TopRowsWithRanks(Fact):
 
 @dataclass(frozen=True)
 class RankingBy(Fact):
-    """The fields that rows are ranked by."""
+    """The fact that rows are ranked by these fields."""
 
     form = "a ranking by {fields}"
     fields: str
@@ -300,14 +303,14 @@ class RankingBy(Fact):
 
 @dataclass(frozen=True)
 class GrowingInput(Fact):
-    """The step's input never retracts a row."""
+    """The fact that the step's input never retracts a row."""
 
     form = "input that only grows"
 
 
 @dataclass(frozen=True)
 class MergeInput(Fact):
-    """The place of a table among the inputs of a merge."""
+    """The fact that a table has this place among the inputs of a merge."""
 
     form = "{table} as input {number} of {merge}"
     table: str
@@ -317,7 +320,7 @@ class MergeInput(Fact):
 
 @dataclass(frozen=True)
 class DropsEmpty(Fact):
-    """Whether a group is deleted with its last row."""
+    """The fact that a group is, or is not, deleted with its last row."""
 
     form = "drop_empty={drops}"
     drops: bool
@@ -325,7 +328,7 @@ class DropsEmpty(Fact):
 
 @dataclass(frozen=True)
 class SortedList(Fact):
-    """The fold keeps a sorted list of this column's values."""
+    """The fact that the fold keeps a sorted list of this column's values."""
 
     form = "a sorted list for {column}"
     column: str

@@ -37,7 +37,7 @@ MIGRATED_AWAY: Final = "rows were migrated from the type that this code has"
 
 
 class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What one store's state depends on.
+    """The stored description of what one store's state depends on.
 
     An empty field is unknown, or does not apply.
 
@@ -91,7 +91,7 @@ class Staleness(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One version of an app's code, on one set of topics.
+    """The stored description of one version of an app's code, on one set of topics.
 
     stores: by name.
     topics: by `topic_checksum`, the start of each topic's id: the internal topics, and the inputs of the
@@ -120,7 +120,9 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A difference in one store. Its state cannot follow a change of form, wiring or row function.
+    """A difference between two definitions of one store.
+
+    The store's state cannot follow a change of form, wiring or row function.
 
     detail: the change of the form, the fact of the wiring that is gone, the function's role, the
         topic whose `ts=` or `key=` differs, or a new output topic ("" if it is unknown which one is new).

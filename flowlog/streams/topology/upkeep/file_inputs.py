@@ -14,7 +14,7 @@ from .upstream import Upstream, looked_up_by, topics_read_by
 
 
 class FileInputs:
-    """How one app uses its sources of files. The sets hold the names of sources.
+    """An analysis of how one app uses its sources of files. The sets hold the names of sources.
 
     tables: those of which the app needs only the last row of each of the source's own keys.
     looked_up: those in whose rows the records of other input are looked up.

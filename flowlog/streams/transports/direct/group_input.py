@@ -62,7 +62,7 @@ Such a stall is mostly a paused process or machine, which no client survives.
 
 
 class InterpreterHeldError(FlowlogError):
-    """The group has dropped the worker because no Python thread could send a heartbeat."""
+    """The error for a worker that its group dropped, as no Python thread could send a heartbeat."""
 
     def __init__(self, stall: Stall) -> None:
         super().__init__(

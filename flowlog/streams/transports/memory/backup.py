@@ -9,7 +9,10 @@ from .group import Group
 
 
 class MemoryBackup:
-    """The topics and offsets of one moment. Transactions that were open then are aborted."""
+    """A copy of an in-memory cluster's topics and offsets at one moment.
+
+    Transactions that were open then are aborted.
+    """
 
     def __init__(self, cluster: MemoryCluster) -> None:
         self._topics = {name: [log.copy() for log in logs] for name, logs in cluster.topics.items()}

@@ -48,7 +48,10 @@ class VirtualClock:
 
 @dataclass(slots=True)
 class Producer:
-    """What the cluster knows of a transactional id. A new epoch fences the earlier one's user."""
+    """The cluster's entry for a transactional id: its epoch and its open transaction.
+
+    A new epoch fences the earlier one's user.
+    """
 
     epoch: int = 0
     transaction: Transaction | None = None

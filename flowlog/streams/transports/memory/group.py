@@ -41,7 +41,7 @@ class Member:
 
 
 class Group:
-    """The members and the offsets of one group."""
+    """A consumer group of the in-memory cluster, with its members and offsets."""
 
     def __init__(self, now_s: Callable[[], float], *, is_incremental: bool) -> None:
         self.is_incremental = is_incremental

@@ -11,7 +11,7 @@ CREATE_TIME: Final = 1
 
 
 class Message:
-    """A record in a topic; the methods that a client's message has."""
+    """A record in an in-memory topic, with the methods that a client's message has."""
 
     __slots__ = ("_offset", "_partition", "_row", "_topic")
 
@@ -58,7 +58,7 @@ class Transaction:
 
 
 class Log:
-    """The records of one partition.
+    """One partition of an in-memory topic, with its records.
 
     As in Kafka, a transaction ends with a marker, which takes an offset.
     """

@@ -24,7 +24,10 @@ outside: a connector uses its origin or its target.
 
 
 class Killed(BaseException):
-    """Unwinds a worker whose process has died. Nothing that it does afterwards has an effect."""
+    """The exception that unwinds a worker whose simulated process has died.
+
+    Nothing that the worker does afterwards has an effect.
+    """
 
 
 class Machine:

@@ -30,7 +30,7 @@ _INVALID_BATCH: Final = {"INVALID_RECORD", "_INVALID_DIFFERENT_RECORD"}
 
 
 class TopicLimits:
-    """What a topic demands of a record: its uncompressed size, its timestamp and its key."""
+    """One topic's limits on a record's uncompressed size, its timestamp and its key."""
 
     def __init__(
         self, topic: str, *, bytes_max: int, before_ms: int, after_ms: int, needs_key: bool = False

@@ -21,7 +21,7 @@ TRANSACTION_ROWS: Final = 200_000
 
 
 class KeptState:
-    """Keeps the next version's copies of changelogs up to date.
+    """The copier that keeps the next version's copies of changelogs up to date.
 
     It stores no progress: the next run of the command finds out what differs.
     """

@@ -46,7 +46,7 @@ RowChange = Literal["added", "changed", "removed"]
 
 @dataclass(frozen=True, slots=True)
 class BuildProgress:
-    """How far the next version has come.
+    """A report of how far the build of the next version has come.
 
     `records_left`: offsets that the live version has passed and the next one has not.
     """
@@ -69,7 +69,7 @@ class DiffSample:
 
 @dataclass(frozen=True, slots=True)
 class TableDiff:
-    """How a table's rows differ between the versions.
+    """The counts and samples of one table's rows that differ between the versions.
 
     `not_compared`: rows that were written after the compared moment, and whose history is compacted.
 
@@ -86,7 +86,10 @@ class TableDiff:
 
 @dataclass(frozen=True, slots=True)
 class VersionDiff:
-    """The recomputed tables of two versions at `at_ms`, when both had read exactly the same input."""
+    """A comparison of the recomputed tables of two versions.
+
+    It is as of `at_ms`, when both had read exactly the same input.
+    """
 
     live: int
     next: int

@@ -38,7 +38,7 @@ NOT_MENDED: Final = "NAME_TAKEN", "NOT_COPARTITIONED", "INPUT_GROWN", "APP_REPLA
 
 @dataclass(frozen=True, slots=True)
 class Edit:
-    """How the code differs from that which computed the state.
+    """The difference between the app's present code and that which computed its state.
 
     record: with the outputs of the new code too.
     change: the plan of `flowlog app plan`.
@@ -178,7 +178,7 @@ class Edit:
 
 @dataclass(frozen=True, slots=True)
 class RecomputeFacts:
-    """What a recompute is planned from: the edit, and the state of the cluster and the sources.
+    """The input for planning a recompute: the edit, and the state of the cluster and the sources.
 
     input: also that of sinks.
     rereads: of the sources whose topics are filled anew, by name.
@@ -198,7 +198,7 @@ class RecomputeFacts:
 
 @dataclass(frozen=True, slots=True)
 class RecomputePlan:
-    """What a recompute does beyond a reset.
+    """The plan of a recompute: what it does beyond a reset.
 
     topics: it deletes these outputs, and these topics of connectors and aggregates.
     outputs: those of them that the user reads.

@@ -22,7 +22,7 @@ from flowlog.streams.topology.graph.connectors import DeclaredSource
 
 @dataclass(frozen=True, slots=True)
 class Reread:
-    """What a source gave when it was read again.
+    """The result of reading a source again from its start.
 
     `rows`: empty unless they were asked for. `gone`: the files that it had read, and no longer
     finds.

@@ -31,7 +31,7 @@ from flowlog.streams.topology.topology import SubTopology, Topology
 
 @dataclass(frozen=True, slots=True)
 class RepartitionFacts:
-    """What a repartitioning is planned from.
+    """The facts about an app and its cluster from which a repartitioning is planned.
 
     topology: with the placement that the app has now.
     attempts: of a reset or repartitioning that has begun and not ended.
@@ -50,7 +50,7 @@ class RepartitionFacts:
 
 @dataclass(frozen=True, slots=True)
 class RepartitionPlan:
-    """What a repartitioning does.
+    """The plan of a repartitioning: the tasks whose state moves, and the topics that this needs.
 
     topology: with the new placement.
     tasks: by sub-topology whose state or records move, its task count before and after.

@@ -92,7 +92,9 @@ class RecordNeeds:
 
 @dataclass(eq=False)
 class ViewRounding:
-    """How one SQL view rounds floats to decimal digits. All its steps share this object.
+    """The setting for how one SQL view rounds floats to decimal digits.
+
+    All its steps share this object.
 
     A row must be retracted as it was added. So before a worker processes any, `choose_rounding`
     switches a view with state of a release up to 0.4.0 to the rounding of those releases.
@@ -157,7 +159,9 @@ class ViewPart:
 
 @dataclass(eq=False, kw_only=True)
 class Node:
-    """One step; what it emits has keys and values of these serdes (None: not known).
+    """The base class of the nodes in an app's graph, each of which is one step.
+
+    What it emits has keys and values of `key_serde` and `value_serde` (None: not known).
 
     window: the windows that it folds records into.
     late_topic: where its late records go; None: they are dropped and counted.

@@ -104,7 +104,10 @@ class ChangeStepNode(ChangesNode):
 
 @dataclass(eq=False, kw_only=True)
 class StreamRowsNode(ChangeStepNode):
-    """Adds each value of a stream as a row. Without `identity_of`, the identity is the row's bytes."""
+    """A step that adds each value of a stream as a row.
+
+    Without `identity_of`, the identity is the row's bytes.
+    """
 
     identity_of: Callable[[Any], bytes] | None = None
 
@@ -129,7 +132,9 @@ class StreamRowsNode(ChangeStepNode):
 
 @dataclass(eq=False, kw_only=True)
 class RowKeyNode(ChangeStepNode):
-    """Gives each row a key: by `key_of` the row, by `key_of_identity`, or else the one that it has.
+    """A step that gives each row a key.
+
+    The key comes from `key_of` the row or from `key_of_identity`, or else is the one that it has.
 
     keeps_keyless: a row whose key is None goes on under `NO_KEY`, as for a join to show it unmatched.
     has_sql_nulls: a tuple that holds None counts as None, and equal values have the same bytes.
@@ -243,8 +248,9 @@ def _by_identity(
 
 @dataclass(eq=False, kw_only=True)
 class TableRowsNode(RowKeyNode):
-    """Turns the updates of the table before it into changing rows. A row's identity is its key
-    there.
+    """A step that turns the updates of the table before it into changing rows.
+
+    A row's identity is its key there.
 
     window_bytes_in_key: so many last bytes of that key follow the new one, so each window has its groups.
     """
@@ -269,7 +275,7 @@ class TableRowsNode(RowKeyNode):
 
 @dataclass(eq=False, kw_only=True)
 class RowMapNode(ChangeStepNode):
-    """Applies a function to each row, and leaves the row out if the result is None.
+    """A step that applies a function to each row, and leaves the row out if the result is None.
 
     tag: it is put before each identity, to tell the inputs of a merge apart.
     takes_key: the function also gets the row's decoded key.
@@ -386,7 +392,7 @@ def _replace_rows(
 
 @dataclass(eq=False, kw_only=True)
 class AddedRowsNode(ChangeStepNode):
-    """Turns the rows of an append-only step into a stream of records without keys."""
+    """A step that turns the rows of an append-only step into a stream of records without keys."""
 
     kind = "records"
     changes_key = True
@@ -402,7 +408,7 @@ class AddedRowsNode(ChangeStepNode):
 
 @dataclass(eq=False, kw_only=True)
 class RowMergeNode(ChangesNode, MergeNode):
-    """Emits the rows of several steps, whose identities differ."""
+    """A step that merges the rows of several steps, whose identities differ."""
 
 
 @dataclass(eq=False, kw_only=True)

@@ -23,7 +23,10 @@ from .step_context import StepContext
 
 @dataclass(eq=False, kw_only=True)
 class ClockRowsNode(PrivateRowsNode):
-    """Filters and maps rows by the wall clock. It stores what it emits, so it repeats no call."""
+    """A step that filters and maps rows by the wall clock.
+
+    It stores what it emits, so it repeats no call.
+    """
 
     rules: ClockRules
 

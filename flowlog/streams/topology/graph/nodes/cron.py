@@ -17,7 +17,10 @@ from .step_context import StepContext
 
 @dataclass(eq=False, kw_only=True)
 class CronNode(StoreNode):
-    """Emits a record for each tick. Its parent is an empty topic, which gives it a task."""
+    """A step that emits a record for each tick of a cron schedule.
+
+    Its parent is an empty topic, which gives it a task.
+    """
 
     cron: CronSchedule
     key: str

@@ -17,7 +17,7 @@ from flowlog.streams.serdes.serde import Serde
 
 
 class TimeFacts(NamedTuple):
-    """How a step's results depend on time."""
+    """The facts about how a step's results depend on time."""
 
     has_windows: bool = False
     """Whether the step folds or joins in windows, which close as its time advances."""

@@ -64,7 +64,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 
 @dataclass(eq=False, kw_only=True)
 class FoldNode(UserStateNode):
-    """Folds values into states: with a function, with an `fl.agg`, or else by counting.
+    """A step that folds values into states: with a function, with an `fl.agg`, or else by counting.
 
     merge: the user's function that merges two states; sessions need it.
     folds_rows: the input is a table's rows, which may be retracted; `undo` subtracts them.
@@ -468,7 +468,7 @@ class WindowedFoldNode(FoldNode):
 
 @dataclass(eq=False, kw_only=True)
 class TableKeyNode(Node):
-    """Groups the rows of a table by a new key, emitting both the old and the new row."""
+    """A step that groups a table's rows by a new key, emitting both the old and the new row."""
 
     key_of: Callable[[Any], Any]
     row_serde: Serde[Any]

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False, kw_only=True)
 class FrameNode(FunctionNode, OperatorNode):
-    """Calls a function with each batch as a frame.
+    """A step that calls a function with each batch as a frame.
 
     Any result may have a new key, so state after it is behind a repartition topic.
 

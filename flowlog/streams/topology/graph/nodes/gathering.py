@@ -17,7 +17,10 @@ from .step_context import StepContext
 
 @dataclass(eq=False, kw_only=True)
 class InboxNode(StoreNode):
-    """Unpacks the parcels of the gather topic. Its children are the steps that read the channels."""
+    """The step that unpacks the parcels of the gather topic.
+
+    Its children are the steps that read the channels.
+    """
 
     channels: tuple[Channel, ...]
     key_serde: Serde[Any] | None = BYTES

@@ -71,7 +71,7 @@ class JoinInputNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class StreamJoinNode(FunctionNode, StoreNode):
-    """Pairs records of two streams that have the same key and lie close enough in time.
+    """A join of two streams, which pairs records that have the same key and lie close in time.
 
     before_ms, after_ms: the right record's time lies in [left - before, left + after].
     """
@@ -235,7 +235,10 @@ class TableJoinNode(StoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class SubscribeNode(Node):
-    """Begins a foreign-key join: sends each row to the partition of the row that it refers to."""
+    """The first step of a foreign-key join.
+
+    It sends each row to the partition of the row that it refers to.
+    """
 
     key_of: Callable[[Any], Any]
     foreign_key: Callable[[Any], bytes | None]
@@ -335,7 +338,10 @@ class ForeignKeyJoinNode(StoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class HistoryNode(StoreNode):
-    """Keeps a table's earlier rows, for joins whose records a repartition loop delays; see `loops`."""
+    """A step that keeps a table's earlier rows.
+
+    They are for joins whose records a repartition loop delays; see `loops`.
+    """
 
     table: StoreNode
 

@@ -33,7 +33,10 @@ Ties = Literal["value", "arrival"] | Callable[[Any], Any]
 
 @dataclass(eq=False, kw_only=True)
 class SorterNode(StoreNode):
-    """Passes each key's records on in the order of their times. `state_serde` is that of the values."""
+    """A step that passes each key's records on in the order of their times.
+
+    `state_serde` is that of the values.
+    """
 
     wait_ms: int
     ties: Ties
@@ -127,7 +130,10 @@ class SequenceNode(StatefulNode):
 
 @dataclass(eq=False, kw_only=True)
 class DeletesNode(SideStoreNode):
-    """Stores when a `LatestNode`'s keys were deleted, so that no older record brings one back."""
+    """An auxiliary store of the times at which a `LatestNode`'s keys were deleted.
+
+    With it, no older record brings a key back.
+    """
 
     def declare_rows(self) -> StoreLayout:
         return row_per_key(Expiry.NEVER)

@@ -236,7 +236,7 @@ class TopRowsNode(PrivateRowsNode):
 
 @dataclass(eq=False, kw_only=True)
 class OverRowsNode(PrivateRowsNode):
-    """Computes SQL window functions (`OVER`) over changing rows.
+    """A step that computes SQL window functions (`OVER`) over changing rows.
 
     Its rules are not among its `wiring_facts`, because the view's plan has them.
     """
@@ -271,7 +271,7 @@ class OverRowsNode(PrivateRowsNode):
 
 @dataclass(eq=False, kw_only=True)
 class RowCopiesNode(PrivateRowsNode):
-    """Gives each copy of a row an identity of its own."""
+    """A step that gives each copy of a row an identity of its own."""
 
     kind = "copies"
 
@@ -284,7 +284,7 @@ class RowCopiesNode(PrivateRowsNode):
 
 @dataclass(eq=False, kw_only=True)
 class RowJoinNode(PrivateRowsNode):
-    """Joins the rows that have the same key, and for which the `condition` is true.
+    """A step that joins the rows that have the same key, and for which the `condition` is true.
 
     compared: for a `RangeJoin`, the value of each side that the condition compares. A view's plan says them.
     """
@@ -364,7 +364,7 @@ class RowJoinNode(PrivateRowsNode):
 
 @dataclass(eq=False, kw_only=True)
 class RowTableNode(RowStoreNode):
-    """Materializes changing rows as a table, by their keys.
+    """A step that materializes changing rows as a table, by their keys.
 
     expires_with: each identity ends with the start of such a window, and so do the table's keys.
     """
@@ -407,7 +407,10 @@ class RowTableNode(RowStoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class GroupFoldNode(KeyedFoldNode, RowStoreNode):
-    """Aggregates changing rows by group. With `drops_empty`, a group is deleted with its last row."""
+    """A step that aggregates changing rows by group.
+
+    With `drops_empty`, a group is deleted with its last row.
+    """
 
     drops_empty: bool = False
     is_total: bool = False

@@ -18,7 +18,7 @@ from .step_context import StepContext
 
 @dataclass(eq=False, kw_only=True)
 class SourceNode(Node):
-    """Reads a topic.
+    """A step that reads a topic.
 
     rewrites_keys: the topic's keys have a format, so their plain form belongs in another partition.
     """
@@ -43,14 +43,14 @@ class SourceNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class RouterNode(SourceNode):
-    """Copies a topic's records to the tasks that have their keys; see `input_routers`."""
+    """A step that copies a topic's records to the tasks with their keys; see `input_routers`."""
 
     is_router = True
 
 
 @dataclass(eq=False, kw_only=True)
 class GlobalTableNode(Node):
-    """Keeps the latest value of each key of a whole topic in every worker.
+    """A global table, which keeps the latest value of each key of a whole topic in every worker.
 
     history_ms: the longest `history=` of its joins. With one, it also keeps the earlier values.
     """
@@ -69,7 +69,7 @@ class GlobalTableNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class TableSourceNode(StoreNode):
-    """Keeps the latest value of each key of a topic.
+    """A table that keeps the latest value of each key of a topic.
 
     emits_each_row: at once, and not each changed key at the commit; see `lookups`.
     """

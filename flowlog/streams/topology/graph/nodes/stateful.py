@@ -60,7 +60,7 @@ class StateMapNode(SideStoreNode, UserStateNode):
 
 @dataclass(eq=False, kw_only=True)
 class StatefulNode(CallingNode, UserStateNode):
-    """Calls a function per record, which may read and change the state of the record's key.
+    """A step whose function is called per record, and may read and change the state of its key.
 
     timers, wall_timers: by name, the functions that its timers call.
     wall_schedule: the store of its wall-clock timers.

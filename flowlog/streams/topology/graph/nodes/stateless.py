@@ -25,7 +25,7 @@ _KINDS: Final = {Form.PLAIN: "map", Form.GENERATOR: "flat-map", Form.COROUTINE: 
 
 @dataclass(eq=False, kw_only=True)
 class MapNode(CallingNode):
-    """Calls a function per record.
+    """A stateless step that calls a function per record.
 
     table: the function also gets the value that the record's key has there.
     history: the earlier rows of that table, where the compiler finds that they are needed.
@@ -117,7 +117,7 @@ class MapNode(CallingNode):
 
 @dataclass(eq=False, kw_only=True)
 class FilterNode(Node):
-    """Emits the records for whose value the function is true."""
+    """A step that emits only the records for whose value its function is true."""
 
     function: Callable[[Any], Any]
 
@@ -148,7 +148,7 @@ class FilterNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class MergeNode(Node):
-    """Emits the records of several steps."""
+    """A step that merges the records of several steps into one stream."""
 
     kind = "merge"
     is_merge = keeps_values = True
@@ -161,7 +161,9 @@ class MergeNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class KeyNode(Node):
-    """Gives records a new key; without a function they keep theirs and are only repartitioned.
+    """A step that gives records a new key.
+
+    Without a function they keep theirs, and are only repartitioned.
 
     moves_to_window_start: its records are windows, and get their start as their time.
     key_fields: the fields that `key_of` reads, if its code does not show them; see `origins_of`.
@@ -204,7 +206,7 @@ class KeyNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class SinkNode(Node):
-    """Writes a topic.
+    """A step that writes its records to a topic.
 
     backfill: if it is added to an app that has run, it first gets the earlier results.
     """
