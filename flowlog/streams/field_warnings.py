@@ -28,7 +28,7 @@ _LIKENESS_MIN: Final = 0.9
 
 
 class FieldNameCheck:
-    """Looks for misspelled fields in the JSON of one topic or file. It warns at most once."""
+    """A check for misspelled fields in the JSON of one topic or file. It warns at most once."""
 
     def __init__(self, place: str, value_type: Any) -> None:
         self._place = place

@@ -74,7 +74,10 @@ class KeySpellings:
 
 
 class SpellingCheck:
-    """Warns if a topic's first keys are not encoded as their declared type would encode them."""
+    """A check of a topic's first keys against their declared type.
+
+    It warns if they are not encoded as that type would encode them.
+    """
 
     def __init__(self, topic: Topic[Any, Any]) -> None:
         self._topic = topic.name
@@ -119,7 +122,7 @@ def equal_key_checks(topology: Topology) -> dict[str, EqualKeys]:
 
 
 class EqualKeys:
-    """Finds equal keys with different bytes in a topic, such as 10.5 and 10.50.
+    """A check for equal keys with different bytes in a topic, such as 10.5 and 10.50.
 
     It looks at all of the first records, and then at one of each batch.
     """
@@ -158,7 +161,7 @@ class EqualKeys:
 
 
 class JoinKeys:
-    """Compares the first keys of a join's two sides, until it has seen one on both."""
+    """A check that compares the first keys of a join's two sides, until it has seen one on both."""
 
     def __init__(self, join: str, left: str, right: str) -> None:
         """The arguments are names, for the warning."""
@@ -216,7 +219,10 @@ class JoinKeys:
 
 
 class MissedKeys:
-    """Warns if lookups in a global table miss because their keys are spelled differently."""
+    """A check of the lookups that miss in a global table.
+
+    It warns if they miss because their keys are spelled differently.
+    """
 
     def __init__(self, step: str, table: str) -> None:
         self._keys = JoinKeys(step, "a record", table)

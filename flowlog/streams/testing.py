@@ -71,7 +71,10 @@ class _KeyedTable(Protocol[K, V]):
 
 
 class TopologyTestDriver:
-    """Runs an app without a broker. Use it as a context manager; see the module docstring."""
+    """A test driver that runs an app without a broker.
+
+    Use it as a context manager; see the module docstring.
+    """
 
     def __init__(
         self,

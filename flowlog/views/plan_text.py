@@ -44,7 +44,7 @@ def _kind(plan: Plan, show: Show) -> str:
 
 
 class _Writer:
-    """Writes the lines of a plan.
+    """The writer of the lines of a plan's text.
 
     Computed columns are numbered as they appear, so the order in which they were made is not shown.
     With `numbers_calls`, each expression has its `numbered_text`.

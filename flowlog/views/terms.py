@@ -19,7 +19,10 @@ Output = tuple[Column, Expr]
 
 
 class Namer:
-    """Names the columns of one view. No name comes from an alias, so no alias is part of a plan."""
+    """A generator of names for the columns of one view.
+
+    No name comes from an alias, so no alias is part of a plan.
+    """
 
     def __init__(self) -> None:
         self._counts = Counter[str]()

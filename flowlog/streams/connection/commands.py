@@ -71,7 +71,10 @@ class Outcome(Generic[S]):
 
 
 class Commands:
-    """Sends one aggregate's commands on a connection, and reads its states. Any thread may use it."""
+    """A client that sends one aggregate's commands on a connection, and reads its states.
+
+    Any thread may use it.
+    """
 
     def __init__(self, connection: Connection, node: DeciderNode) -> None:
         self._connection = connection

@@ -46,7 +46,7 @@ class _Row(NamedTuple):
 
 
 class DirectWriter:
-    """Batches and sends records in a thread of its own.
+    """A producer that batches and sends records in a thread of its own.
 
     Any thread may write. It connects at the first record: a reader may lack the right to write.
     """

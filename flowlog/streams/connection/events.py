@@ -112,7 +112,7 @@ def _resume_at(connection: Connection, topic: str, name: str, last_id: str) -> O
 
 
 class _Events:
-    """Turns the chunks of one feed into server-sent events."""
+    """An encoder that turns the chunks of one feed into server-sent events."""
 
     def __init__(
         self, connection: Connection, node: StoreNode, source: TableChanges, pipe: Pipe, name: str

@@ -33,7 +33,7 @@ log: Final = logging.getLogger("flowlog.streams.connection")
 
 
 class FeedGuard:
-    """Checks that a feed's code fits the live version and its row types.
+    """A check that a feed's code fits the live version and its row types.
 
     One thread uses it at a time.
     """

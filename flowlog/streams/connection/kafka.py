@@ -39,7 +39,10 @@ WATCH_S: Final = 3.0
 
 
 class KafkaConnection(Connection):
-    """Sends and reads records over the network. A thread keeps its topic metadata fresh."""
+    """A `Connection` that sends and reads records over the network.
+
+    A thread keeps its topic metadata fresh.
+    """
 
     def __init__(self, app: RunnableApp, settings: ClientSettings) -> None:
         """Connect, and create the declared topics that are missing, as a worker would.

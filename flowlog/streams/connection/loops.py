@@ -33,7 +33,7 @@ Writes = Mapping[str, set[str]]
 
 
 class LoopWatch:
-    """Tells one `app.caught_up` when a loop of topics holds only the results of later input."""
+    """A check, for one `app.caught_up`, whether a loop holds only the results of later input."""
 
     def __init__(
         self,

@@ -52,7 +52,7 @@ class Driver(Protocol):
 
 
 class MemoryConnection(Connection):
-    """Sends records to a test driver's in-memory topics, and reads them."""
+    """A `Connection` that sends records to a test driver's in-memory topics, and reads them."""
 
     is_test = True
 

@@ -28,7 +28,7 @@ def timed_topics(topology: Topology) -> set[str]:
 
 
 class Settling:
-    """Tracks whether the tasks that read some topics have brought event time up to their input.
+    """A check whether the tasks that read some topics have brought event time up to their input.
 
     It is created once they have committed the offsets `passed`.
     """

@@ -39,7 +39,7 @@ from .repeats import Repeats
 
 
 class TopicRecords:
-    """Selects and decodes a topic's records for `Topic.subscribe`, from a chosen start."""
+    """The feed source of `Topic.subscribe`: a topic's records, decoded, from a chosen start."""
 
     behind_max_ms = inf
     is_made_by_worker = is_all_news = False
@@ -97,7 +97,7 @@ class Change(NamedTuple):
 
 
 class TableChanges:
-    """Turns a changelog's records into the changes that `Table.changes` yields.
+    """The feed source of `Table.changes`, which turns a changelog's records into changes.
 
     With a snapshot, the first chunk has all rows and no deletes. Those of a gathered view are one answer.
     """

@@ -52,7 +52,7 @@ _Queued = tuple[str, OutgoingRecord, Future[Sent]]
 
 
 class Writer:
-    """Hands records to librdkafka in a thread of its own.
+    """A producer that hands records to librdkafka in a thread of its own.
 
     Any thread may write. It connects at the first record: a reader may lack the right to write.
     """

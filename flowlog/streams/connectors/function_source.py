@@ -63,7 +63,7 @@ class FunctionSource:
 
 
 class _Feeder:
-    """Runs the generator, and queues what it yields."""
+    """A thread that runs the user's generator, and queues what it yields."""
 
     def __init__(self, function: Callable[[Any], Any], position: Any) -> None:
         self._queue: queue.Queue[Any] = queue.Queue(2 * CHUNK_RECORDS)

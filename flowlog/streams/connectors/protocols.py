@@ -301,7 +301,9 @@ class SinkRow(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SinkBatch:
-    """Rows of one partition, in order. It has none if all were bad rows, or if a resync moves the offset.
+    """A batch for a sink to write: rows of one partition, in order.
+
+    It has none if all were bad rows, or if a resync moves the offset.
 
     stored_offset: what the target should have for the partition before; None at the first write.
     next_offset: what it has afterwards. It needs 64 bits: each resync adds 10**13 to the offsets.

@@ -40,7 +40,9 @@ Convert = Callable[[Any], Any]
 
 @dataclass(frozen=True, slots=True)
 class ArrayCodec:
-    """Converts the values of one type. None is null, and is passed to neither function.
+    """A converter between the Python values of one type and Arrow arrays.
+
+    None is null, and is passed to neither function.
 
     classes: those that a value may have. Arrow takes more, but changes them: 1.5 would become 1.
     store: from a value to what Arrow takes.
@@ -76,7 +78,7 @@ class ArrayCodec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _ListCodec(ArrayCodec):
-    """Converts lists, tuples and sets to Arrow's lists."""
+    """A codec that converts lists, tuples and sets to Arrow's lists."""
 
     item: ArrayCodec
 
@@ -91,7 +93,7 @@ class _ListCodec(ArrayCodec):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _MapCodec(ArrayCodec):
-    """Converts dicts to Arrow's maps, or to lists of structs with a key and a value."""
+    """A codec from dicts to Arrow's maps, or to lists of structs with a key and a value."""
 
     key: ArrayCodec
     item: ArrayCodec
@@ -119,7 +121,10 @@ class _MapCodec(ArrayCodec):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecordCodec(ArrayCodec):
-    """Converts objects with named fields to Arrow's structs. `parts` has a codec for each field."""
+    """A codec that converts objects with named fields to Arrow's structs.
+
+    `parts` has a codec for each field.
+    """
 
     record: DataType
     parts: Sequence[ArrayCodec]

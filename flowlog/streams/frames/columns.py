@@ -69,7 +69,7 @@ class _Declared:
 
 
 class ValueColumns:
-    """Converts between the values of one type and their columns.
+    """A converter between the values of one type and their dataframe columns.
 
     A class gives a column for each field. Any other type is the column `value`.
     """
@@ -148,7 +148,7 @@ def rows_of(table: Any) -> list[Any]:
 
 
 class KeyColumn:
-    """Converts between keys and the column `_key`, which has their type."""
+    """A converter between keys and the column `_key`, which has their type."""
 
     def __init__(self, serde: Serde[Any]) -> None:
         self._serde = serde

@@ -28,7 +28,7 @@ _FITS: Final = [
 
 
 class FlatClass:
-    """Builds the objects of a class with only plain fields from columns; see `flat_class`."""
+    """A builder of the objects of a class with only plain fields from columns; see `flat_class`."""
 
     def __init__(self, kind: type, fields: Mapping[str, tuple[Any, bool]]) -> None:
         """`fields`: the test of each one's column, and whether it may be None."""

@@ -36,7 +36,7 @@ _LACKS: Final = "%s returns a frame without %s, so %s; select that column too, o
 
 
 class InputFrames:
-    """Makes the frames that a step gets.
+    """A converter from records to the frames that a step gets.
 
     Its methods raise if a key or a value does not fit its column.
     """
@@ -96,7 +96,7 @@ def _of_messages(messages: Sequence[Any], method: str) -> list[Any]:
 
 
 class ResultFrames:
-    """Turns the frames that a step returns into records.
+    """A converter from the frames that a step returns to records.
 
     Its methods raise whatever the types raise for a row that they refuse.
     """

@@ -25,7 +25,7 @@ BACKOFF_MAX_MS: Final = 30_000
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """When and how often a failed call is repeated; see `retry`."""
+    """A retry policy: when and how often a failed call is repeated; see `retry`."""
 
     attempts: int
     backoff_ms: int

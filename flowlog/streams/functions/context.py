@@ -47,7 +47,10 @@ class TakesCommands(Protocol):
 
 
 class Ids(Protocol):
-    """Generates `ctx.id`, a record's idempotency key; see `runtime.tasks.record_ids.RecordIds`."""
+    """The interface that generates `ctx.id`, a record's idempotency key.
+
+    See `runtime.results.record_ids.RecordIds`.
+    """
 
     def next_number(self, message: Any) -> int: ...
 

@@ -80,7 +80,7 @@ def record_count(rows: Iterable[Row]) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Combiner:
-    """Pre-aggregates one table's input into partial aggregates, called blocks."""
+    """The pre-aggregation of one table's input into partial aggregates, called blocks."""
 
     fold: GroupFold
     init: Callable[[], Any]

@@ -21,7 +21,7 @@ AFTER_EXPIRY: Final = (
 
 
 class LateWarning:
-    """Counts a step's late records; warns of the first, and each time they double."""
+    """A counter of a step's late records, which warns of the first, and each time they double."""
 
     def __init__(self, step: str, partition: int, message: str) -> None:
         self._message = message

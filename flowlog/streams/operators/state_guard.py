@@ -48,7 +48,10 @@ _FOLDED: Final = Folded()
 
 
 class StateGuard:
-    """Keeps encoded copies of one operator's states, and restores them after a failed call."""
+    """A guard that restores one operator's states after a failed call.
+
+    It keeps encoded copies of them for that.
+    """
 
     def __init__(self, serde: Serde[Any]) -> None:
         self._encode = serde.encode

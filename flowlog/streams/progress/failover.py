@@ -20,7 +20,7 @@ from .timing import TIMING
 
 @dataclass(frozen=True, slots=True)
 class LeaderView:
-    """What the client knows of a partition's leader.
+    """A snapshot of what the client knows of a partition's leader.
 
     epoch: -1 if it is not known.
     confirmed_s: a time at which the leader had no records beyond `end_offset`, or -inf.

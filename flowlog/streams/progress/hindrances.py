@@ -39,7 +39,7 @@ _OVERFLOW: Final = (
 
 
 class Hindrances:
-    """Explains what holds one task back, and warns of long waits.
+    """The diagnostics that explain what holds one task back, and warn of long waits.
 
     It decides nothing. Other threads may call `waits_for`, and read `time_lag`.
     """

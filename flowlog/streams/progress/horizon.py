@@ -45,7 +45,7 @@ class TimeRules:
 
 
 class Horizon:
-    """Decides which timestamps may advance one stream's event time.
+    """The guard that decides which timestamps may advance one stream's event time.
 
     `stream_ms` is -1 while the stream has no time.
     """

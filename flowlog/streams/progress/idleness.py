@@ -22,7 +22,7 @@ _WAITS_LONG: Final = (
 
 
 class Idleness:
-    """Measures for how long one task has had no input.
+    """A tracker of how long one task has had no input.
 
     Times in ms are on the clock that `idle_close` uses; see `clock_ms`.
     """

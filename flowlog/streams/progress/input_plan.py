@@ -14,7 +14,7 @@ InputKind = Literal["plain", "timeless table", "folded", "commands", "events"]
 
 @dataclass(frozen=True, slots=True)
 class InputPlan:
-    """What the topology says about one input of a task.
+    """The description of one input of a task, as the topology gives it.
 
     timestamp_of: reads the event time from a decoded value; None if the timestamp counts.
     is_table: other inputs look up what its records change.

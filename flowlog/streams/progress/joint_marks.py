@@ -31,7 +31,7 @@ class Report(NamedTuple):
 
 
 class JointMarks:
-    """Combines the watermark records (marks) that a worker's tasks send in one commit."""
+    """A combiner of the watermark records (marks) that a worker's tasks send in one commit."""
 
     def __init__(self) -> None:
         self._reports = defaultdict[tuple[str, int], list[Report]](list)

@@ -54,7 +54,7 @@ class CallHold(NamedTuple):
 
 
 class MarkWriter:
-    """Writes the marks of one task. They depend on what its upstream tasks report to it."""
+    """The writer of one task's marks. They depend on what its upstream tasks report to it."""
 
     def __init__(
         self,

@@ -13,7 +13,7 @@ from .timing import Timing
 
 
 class TaskName(Protocol):
-    """Identifies a task; see `TaskId`."""
+    """The identifier of a task; see `TaskId`."""
 
     @property
     def sub_topology(self) -> int: ...
@@ -106,7 +106,7 @@ class IdleClose:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What event-time tracking needs to know of a task's topics and steps; see `plan_progress`.
+    """The description of a task's topics and steps for event-time tracking; see `plan_progress`.
 
     follows_marks: its stream time comes from marks, not from the timestamps of records.
     needs_time: one of its steps, or one downstream, depends on time.

@@ -18,7 +18,10 @@ MEASURE_S: Final = 1.0
 
 
 class ProducerWatch:
-    """Watches the producers of one input that advances event time and is no repartition topic."""
+    """A watcher of the producers of one input.
+
+    That input advances event time, and is no repartition topic.
+    """
 
     def __init__(
         self, topic: InputTopic, timing: Timing, reach_ms: int, wall_clock: Callable[[], int]

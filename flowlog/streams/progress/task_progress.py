@@ -65,7 +65,7 @@ NOTHING_DUE: Final = Due(None, ())
 
 
 class TaskProgress:
-    """Advances one task's stream time, and reports it in marks and commits."""
+    """The tracker that advances one task's stream time, and reports it in marks and commits."""
 
     def __init__(
         self,

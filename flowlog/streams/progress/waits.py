@@ -13,7 +13,7 @@ NAMED_MAX: Final = 4
 
 
 class Reason(StrEnum):
-    """Why a task waits. The values are fit for the label of a metric."""
+    """The reason why a task waits. The values are fit for the label of a metric."""
 
     LEADER = "leader"
     PRODUCERS = "producers"

@@ -20,7 +20,10 @@ from .owners import Owners
 
 
 class QueryClient:
-    """Stands in for a worker in query routing. It has no tasks or stores, so every query is forwarded."""
+    """A stand-in for a worker in query routing.
+
+    It has no tasks or stores, so every query is forwarded.
+    """
 
     own_address = ""
 

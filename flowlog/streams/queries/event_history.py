@@ -60,7 +60,10 @@ class HistoryEntry:
 
 
 class EventHistory:
-    """Reads one aggregate's events by key, and replays them to past states. Any thread may use it."""
+    """A reader of one aggregate's events by key, which also replays them to past states.
+
+    Any thread may use it.
+    """
 
     def __init__(
         self,

@@ -53,7 +53,7 @@ def filtered_rows(
 
 
 class _FilterReader:
-    """Reads the rows for one filter: by their keys, through an index, or with a scan."""
+    """A reader of the rows for one filter: by their keys, through an index, or with a scan."""
 
     def __init__(self, snapshot: StoreSnapshot, node: StoreNode, wanted: RowFilter) -> None:
         has_text_keys = node.state_key_serde == STR

@@ -158,7 +158,7 @@ class QueryService(Protocol):
 
 
 class LocalTables:
-    """Serves queries from the stores of local tasks."""
+    """The query service that answers from the stores of local tasks."""
 
     def __init__(self, host: TaskHost) -> None:
         self.event_index_of: Callable[[Partition], Store | None] = lambda part: None

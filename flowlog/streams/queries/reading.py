@@ -124,7 +124,7 @@ class Scan(AsyncIterator[T]):
 
 
 class Reader(Generic[K, V]):
-    """Builds queries for one table and decodes its rows into Python values."""
+    """A typed reader of one table, which builds queries and decodes rows into Python values."""
 
     def __init__(self, node: StoreNode, queries: QueryService) -> None:
         self.node = node

@@ -99,7 +99,7 @@ class QueryHost(TaskHost, Protocol):
 
 
 class RoutedTables(LocalTables):
-    """Serves queries locally, or forwards them to the partition's owner."""
+    """The query service that answers locally, or forwards a query to the partition's owner."""
 
     def __init__(self, worker: QueryHost) -> None:
         super().__init__(worker)

@@ -45,7 +45,7 @@ class CommitsLostError(FlowlogError):
 
 
 class CommitCheck:
-    """Compares a worker's last commits with those that the cluster has.
+    """A check that compares a worker's last commits with those that the cluster has.
 
     Used by the task thread only.
     """

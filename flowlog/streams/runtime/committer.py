@@ -62,7 +62,10 @@ REDONE: Final = (BatchEndedError, CommitRefusedError, TableMovingError)
 
 
 class Committer:
-    """Commits a worker's tasks, or rolls them back. Used by the task thread only."""
+    """The part of a worker that commits its tasks, or rolls them back.
+
+    Used by the task thread only.
+    """
 
     def __init__(self, links: Links, tasks: TaskSet, intake: Intake, steps: StepRunner) -> None:
         self.address = ""

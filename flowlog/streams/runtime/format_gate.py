@@ -39,7 +39,7 @@ BEGINNING_CHECK_S: Final = 0.2
 
 
 class FormatGate:
-    """Tells a worker which formats it may write, and notes them in its commits.
+    """The gate that tells a worker which formats it may write, and notes them in its commits.
 
     Used by the task thread only. With `OLD_LAYOUTS` set, the worker counts as one of 0.2.0.
     """

@@ -43,7 +43,10 @@ KEPT_BYTES: Final = 128 << 10
 
 
 class Intake:
-    """Hands a worker's polled messages to its tasks, and pauses partitions with full buffers."""
+    """The part of a worker that hands polled messages to its tasks.
+
+    It pauses partitions with full buffers.
+    """
 
     def __init__(
         self,

@@ -25,7 +25,7 @@ CHECK_S: Final = 5.0
 
 
 class MarkReaders:
-    """Checks whether all workers can read combined watermark records (joint marks).
+    """A check whether all workers can read combined watermark records (joint marks).
 
     Used by the task thread only.
     """

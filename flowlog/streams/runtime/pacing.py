@@ -53,7 +53,10 @@ NO_WAIT: Final = PollWait(0.0)
 
 
 class Pacing(ABC):
-    """Decides when a worker's loop polls, works and commits. Times are monotonic."""
+    """The policy that decides when a worker's loop polls, works and commits.
+
+    Times are monotonic.
+    """
 
     holds_commits = False
     """Whether steps leave their work for a commit that the caller makes."""

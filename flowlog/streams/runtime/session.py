@@ -63,7 +63,7 @@ COMMIT_INTERVAL_MS: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class SessionOptions:
-    """How a worker runs its tasks; see `Worker`.
+    """The options for how a worker runs its tasks; see `Worker`.
 
     is_lockstep: see `LockstepPacing`. Its tasks take one record in each turn, and wait for none
         in flight.

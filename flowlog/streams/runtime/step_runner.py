@@ -35,7 +35,10 @@ CALL_CHECK_S: Final = 0.005, 0.05
 
 
 class StepRunner:
-    """Runs the tasks' batches and sends their results. Used by the task thread only."""
+    """The part of a worker that runs the tasks' batches and sends their results.
+
+    Used by the task thread only.
+    """
 
     def __init__(self, links: Links, watchdog: Watchdog, pool: CallPool) -> None:
         self.pace = Pace()

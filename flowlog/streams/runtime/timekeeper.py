@@ -20,7 +20,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
 class Timekeeper:
-    """Moves the time of a worker's tasks. Used by the task thread only."""
+    """The part of a worker that moves the time of its tasks. Used by the task thread only."""
 
     def __init__(self, links: Links, tasks: TaskSet, steps: StepRunner) -> None:
         self._links = links

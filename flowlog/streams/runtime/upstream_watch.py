@@ -61,7 +61,10 @@ class _RemoteInput:
 
 
 class UpstreamWatch:
-    """Tracks the recent commits of the tasks that write each topic. Used by the task thread only."""
+    """A tracker of the recent commits of the tasks that write each topic.
+
+    Used by the task thread only.
+    """
 
     def __init__(self, links: Links, timing: Timing) -> None:
         self._links, self._timing = links, timing

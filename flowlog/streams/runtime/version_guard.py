@@ -78,7 +78,10 @@ FOLLOW_RETRY_S: Final = 1.0
 
 
 class HeldBack:
-    """Buffers polled messages beyond the offsets that this version may read, in arrival order."""
+    """A buffer of polled messages beyond the offsets that this version may read.
+
+    They stay in arrival order.
+    """
 
     def __init__(self) -> None:
         self._messages: dict[TopicPart, list[Any]] = {}
@@ -146,7 +149,9 @@ class HeldBack:
 
 
 class VersionGuard:
-    """Limits what a worker reads and writes, by whether its app version is live or being built.
+    """A guard that limits what a worker reads and writes.
+
+    The limits depend on whether its app version is live or being built.
 
     Task thread only, except for `query_refusal_reason`.
     """

@@ -31,7 +31,10 @@ HANDOVER_S: Final = 30.0
 
 
 class WarmUp:
-    """Delays joining the group until the tables are copied. Used by the task thread only."""
+    """The phase before a worker joins its group, which lasts until the tables are copied.
+
+    Used by the task thread only.
+    """
 
     def __init__(
         self,

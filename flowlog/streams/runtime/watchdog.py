@@ -75,7 +75,7 @@ class _Escape(BaseException):
 
 
 class Watchdog:
-    """Detects hanging calls and overlong batches in the thread that creates it."""
+    """A monitor that detects hanging calls and overlong batches in the thread that creates it."""
 
     def __init__(self, transport: Transport, links: Links, pulse: Pulse, runner: CallPool) -> None:
         """Start watching."""

@@ -65,7 +65,7 @@ def proof_with_shapes(value_type: Any) -> ShapedProof | None:
 
 
 class _ProofWriter:
-    """Writes a proof as Python code, because it runs for each record.
+    """A code generator that writes a proof as Python source, because it runs for each record.
 
     Its methods take a type and the expression of a value, and return the expression of a test.
     """

@@ -60,7 +60,7 @@ def field_reader(serde: Serde[Any], paths: Sequence[Path]) -> FieldReader | None
 
 
 class FieldReader:
-    """Reads chosen fields from a batch of JSON values.
+    """A decoder that reads chosen fields from a batch of JSON values.
 
     Its methods return None if a value is invalid or unusual. Then use the serde.
     """

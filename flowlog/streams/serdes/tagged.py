@@ -29,7 +29,7 @@ _FIRST_TAG: Final = re.compile(rb'\s*\{\s*"type"\s*:\s*"([^"\\]+)"\s*,?')
 
 
 class Tagged:
-    """Encodes and decodes the classes of one topic, each under its tag."""
+    """The encoder and decoder for the classes of one topic, each under its tag."""
 
     def __init__(self, what: str, owner: str) -> None:
         """For errors, `what` is "event" or "command", and `owner` is its aggregate."""

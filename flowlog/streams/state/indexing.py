@@ -114,7 +114,7 @@ def attach_indexes(store: Store, indexers: Mapping[str, RowIndexer]) -> None:
 
 
 class StoreIndexes:
-    """Builds and updates the secondary indexes of one store.
+    """The secondary indexes of one store, which this builds and updates.
 
     Only the thread that writes the store uses it.
     """

@@ -96,14 +96,14 @@ def prefixed_rows(name: str, prefix: bytes, expiry: Expiry) -> RowKind:
 
 
 class KeyForm(NamedTuple):
-    """Converts a row's key between its form in the store and its form elsewhere."""
+    """The conversion of a row's key between its form in the store and its form elsewhere."""
 
     from_store: Callable[[bytes], bytes]
     to_store: Callable[[bytes], bytes]
 
 
 class LogForm(Protocol):
-    """Translates between one store and a changelog that has some of its rows in another form."""
+    """A translator between one store and a changelog that has some of its rows in another form."""
 
     has_rows: bool
     """Whether the store has such rows, as far as it has seen."""

@@ -33,7 +33,7 @@ _TaskKey = tuple[Sequence[str], int]
 
 
 class StoreFolders:
-    """Opens the stores in an app's folder. Any thread may call it."""
+    """The opener of the stores in an app's folder. Any thread may call it."""
 
     def __init__(self, folder: Path, memory: StateMemory, tasks: Iterable[Collection[str]]) -> None:
         """`tasks`: the names of the stores of each sub-topology. Any other store is alone."""

@@ -15,7 +15,7 @@ Change = tuple[bytes, bytes | None]
 
 
 class StorePosition(msgspec.Struct, frozen=True, array_like=True):
-    """How far a store has progressed in its changelog and its inputs.
+    """The position that a store has reached in its changelog and its inputs.
 
     changelog_offset: all records of the changelog below it are in the store; later ones may be.
     stream_time_ms: the task's stream time when the store was written; -1 before any record.

@@ -58,7 +58,10 @@ def start_over(store: Store, now_ms: int) -> None:
 
 
 class Restoring:
-    """Writes committed changelog records to one store, from the store's position on."""
+    """A restore in progress, which writes committed changelog records to one store.
+
+    It goes on from the store's position.
+    """
 
     def __init__(self, node: StoreNode, store: Store, stream_time_ms: int) -> None:
         """`stream_time_ms`: the task's stream time at its last commit."""

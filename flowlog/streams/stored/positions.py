@@ -167,7 +167,7 @@ class ResyncStep(IntEnum):
 
 
 class ResyncProgress(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """How far a task has come in the last resync that it has begun, so that its next owner can go on.
+    """A task's progress in the last resync that it has begun, so that its next owner can go on.
 
     `number` names the `Resync` request. The phase `step` goes on at the key `head`.
     """

@@ -9,7 +9,7 @@ from flowlog.streams.ports import Work
 
 
 class WorkThread:
-    """Runs a generator in a background thread, and pauses for the seconds that it yields."""
+    """A background thread that runs a generator, and pauses for the seconds that it yields."""
 
     def __init__(self, name: str, work: Work) -> None:
         self._woken = threading.Event()

@@ -51,7 +51,10 @@ def time_zone(tz: str) -> ZoneInfo:
 
 
 class _CalendarBounds:
-    """Finds a timestamp's calendar window. It remembers the last one, which most records are in."""
+    """A function that finds a timestamp's calendar window.
+
+    It remembers the last one, which most records are in.
+    """
 
     def __init__(self, unit: Unit, zone: ZoneInfo) -> None:
         self._unit = unit

@@ -21,7 +21,7 @@ from .panes import CURSOR_KEY, PREFIX_BYTES, Panes, split_pane_key, start_of
 
 
 class PaneRecords:
-    """Rebuilds the records of hopping windows from those of their panes.
+    """A converter that rebuilds the records of hopping windows from those of their panes.
 
     It must get the changelog from its start, and keeps what the open windows are made of.
     """

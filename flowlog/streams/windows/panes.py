@@ -68,7 +68,10 @@ def add_row(flushed: Flushed, row_key: bytes, value: bytes | None, timestamp_ms:
 
 @dataclass(frozen=True)
 class Panes:
-    """Computes which panes make up a table's windows, and reads and merges their states."""
+    """The layout of a table's windows as panes.
+
+    It computes which panes make up the windows, and reads and merges their states.
+    """
 
     window: HoppingWindow
     init: Callable[[], Any]

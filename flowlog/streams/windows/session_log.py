@@ -36,7 +36,7 @@ _NO_END: Final = pack_start(-1)
 
 
 class SessionLog:
-    """Converts sessions between their store rows and their changelog records.
+    """A converter of sessions between their store rows and their changelog records.
 
     A *name* is the key of the row that gives a session's end.
     """
@@ -156,7 +156,9 @@ def _name_of(row_key: bytes) -> bytes:
 
 
 class SessionRecords:
-    """Gives a reader of a changelog each session under its end, and a delete when that end has moved.
+    """A converter of session records for a reader of a changelog.
+
+    It gives each session under its end, and a delete when that end has moved.
 
     It remembers the ends that it has given, because compaction may remove the next record of a session.
     """

@@ -158,7 +158,7 @@ def _with_failures(exprs: Sequence[Expr], origins: Sequence[Expr]) -> Serde[Any]
 
 
 class Builder:
-    """Adds the steps of one view."""
+    """The builder that adds the steps of one view to the app."""
 
     def __init__(self, app: AppCore, view: str, *, keep_streams: bool, has_grace: bool) -> None:
         self.app, self.view, self.has_grace = app, view, has_grace

@@ -43,7 +43,10 @@ _TEXT_OR_NULL: Final = "{k} if {0} is None else {0} if {0}[-2:] != {k} else '\\\
 
 @dataclass(frozen=True, slots=True)
 class TableKey:
-    """Makes, encodes and reads the keys that consist of values of these types."""
+    """The key type of a view's table or aggregation.
+
+    It makes, encodes and reads the keys that consist of values of these types.
+    """
 
     types: Sequence[SqlType]
 

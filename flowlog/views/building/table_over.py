@@ -79,7 +79,7 @@ def _pick_of(called: Call) -> Pick | None:
 
 
 class _Functions:
-    """Collects the functions that one OVER step computes.
+    """A collector of the functions that one OVER step computes.
 
     `columns` holds their values, and `results` has the plan's columns as expressions over those.
     """

@@ -43,7 +43,9 @@ _CLOCK: Final = Column("now", NOW.type, "\0clock")
 
 
 class RowChanges:
-    """Evaluates a row at a given time, and finds when its result may next change; see `ClockRules`.
+    """An evaluator of a row at a given time, which also finds when its result may next change.
+
+    See `ClockRules`.
 
     A row is a tuple of `columns`. Its result is `values`, while the condition holds.
     """

@@ -329,7 +329,10 @@ def _computed(name: str, code: Callable[..., Any] | str, kind: SqlType, *args: E
 
 
 class _Planner:
-    """Chooses the columns of `fl.agg` that aggregates need. Calls share equal columns."""
+    """The planner that chooses the columns of `fl.agg` that aggregates need.
+
+    Calls share equal columns.
+    """
 
     def __init__(self, source: Input, table: str) -> None:
         self.kept: dict[tuple[str, Expr | None], tuple[Column, fl.Column]] = {}

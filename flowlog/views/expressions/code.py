@@ -163,7 +163,7 @@ class _Value(NamedTuple):
 
 
 class _Writer:
-    """Writes and compiles the source of one function.
+    """A code generator that writes and compiles the source of one function.
 
     Columns are read into variables, by `lines`. All else is expressions, so CASE and AND are lazy.
     A long part that is read in several places is an inner function, which runs at its first use.

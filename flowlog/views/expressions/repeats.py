@@ -9,7 +9,9 @@ from .tree import Call, Column, Expr
 
 
 class Repeats:
-    """Numbers the parts of some expressions. The copies that rewrites make of a part get its number.
+    """A numbering of the parts of some expressions.
+
+    The copies that rewrites make of a part get its number.
 
     Equality would not do, because equal functions may differ in their code and in what they bind.
     """

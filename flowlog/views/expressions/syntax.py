@@ -158,7 +158,7 @@ def _class_of(node: Node) -> str:
 
 
 class _Binder:
-    """Turns SQLGlot's nodes into typed expressions; see `bind`."""
+    """The translator that turns SQLGlot's nodes into typed expressions; see `bind`."""
 
     def __init__(self, resolve: Resolve, functions: Functions) -> None:
         self._resolve = resolve

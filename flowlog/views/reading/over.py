@@ -86,7 +86,7 @@ def _without_null_rule(function: Node) -> Node:
 
 @dataclass(frozen=True, slots=True)
 class _Window:
-    """Plans one window function, given its PARTITION BY and ORDER BY."""
+    """The planner of one window function, given its PARTITION BY and ORDER BY."""
 
     select: Select
     node: Node

@@ -38,7 +38,7 @@ def is_over_partition(node: Node) -> bool:
 
 
 class Partitions:
-    """Collects one SELECT's aggregates over whole partitions.
+    """A collector of one SELECT's aggregates over whole partitions.
 
     The aggregates over one partition share a fold and a join.
     """

@@ -46,7 +46,7 @@ _ENDING = "with_ order limit offset"
 
 
 class Reader:
-    """Translates the query of one view, and its subqueries, into plans."""
+    """The translator of one view's query, and of its subqueries, into plans."""
 
     def __init__(
         self, find_source: Callable[[str], Source], functions: Functions, app: str

@@ -50,7 +50,10 @@ _UNNEST_IN_FROM: Final = "put unnest into FROM, as in from orders, unnest(tags) 
 
 
 class Select:
-    """Reads a SELECT; or the ORDER BY and LIMIT of another kind of query, as if after `select *`."""
+    """The translator of one SELECT into a plan.
+
+    It also reads the ORDER BY and LIMIT of another kind of query, as if after `select *`.
+    """
 
     def __init__(self, reader: Reader, node: Node, source: Relation, outer: Scope) -> None:
         self.reader, self.scope = reader, outer.within(source.entries)

@@ -41,7 +41,7 @@ def with_late_failures(plan: Plan) -> Plan:
 
 
 class _Mover:
-    """Moves the check of each condition that can fail as far up the plan as it may wait."""
+    """A rewrite that moves the check of each condition that can fail as far up as it may wait."""
 
     def __init__(self) -> None:
         self._numbers = count(1)

@@ -34,7 +34,7 @@ _FORMAT_HEADER: Final = "flowlog.format"
 
 
 class ControlLog(Generic[E]):
-    """Reads and appends the entries, of type E, of one control log. It is not thread-safe.
+    """A reader and writer of one control log, whose entries have type E. It is not thread-safe.
 
     It is not thread-safe. Nothing connects until it is used, and a missing topic is an empty log.
 

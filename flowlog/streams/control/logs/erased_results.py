@@ -24,7 +24,7 @@ from .erasure_log import ErasureLog
 
 
 class ErasedResults:
-    """Filters out erased keys' old results, for one run of a sink.
+    """A filter that leaves out erased keys' old results, for one run of a sink.
 
     It looks at no record unless an erasure covers the sink.
     """

@@ -70,7 +70,9 @@ class _MatchLog(ControlLog[Changes]):
 
 
 class MatchWatch:
-    """Compares the matching topics with those that the worker's tasks were started for.
+    """A watcher of the topics that match the app's patterns.
+
+    It compares them with those that the worker's tasks were started for.
 
     It looks periodically in the background. Without patterns it does nothing.
     """

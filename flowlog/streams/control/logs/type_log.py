@@ -127,7 +127,10 @@ def publish_loaded_type(admin: Admin, topic: str, rows: DataType) -> None:
 
 
 class SourceTypePublisher:
-    """Publishes the schema of a source's files or table, if it says more than the source's value class."""
+    """The publisher of the schema of a source's files or table.
+
+    It publishes that if it says more than the source's value class.
+    """
 
     def __init__(self, admin: Admin, source: DeclaredSource) -> None:
         self._admin, self._source = admin, source

@@ -36,7 +36,7 @@ _FILLED_BEFORE_RESET: Final = (
 
 
 class LetterCarrier:
-    """Translates the live version's dead letters for the version that is being built."""
+    """A translator of the live version's dead letters for the version that is being built."""
 
     def __init__(
         self,

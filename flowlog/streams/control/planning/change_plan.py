@@ -49,7 +49,7 @@ _OF_MOVES: Final = "OFFSETS_MOVED", "PARTITIONS_CHANGED", "STEP_RENAMED"
 
 @dataclass(frozen=True, slots=True)
 class ChangeRoute:
-    """How new code is deployed: by a restart, a rebuild or a reset.
+    """The way in which new code is deployed: by a restart, a rebuild or a reset.
 
     kept: the stores that are not recomputed.
     obstacle: why there can be no rebuild, or not yet.

@@ -21,7 +21,7 @@ from flowlog.streams.topology.upkeep.build_scope import steps_off
 
 @dataclass(frozen=True, slots=True)
 class InputFacts:
-    """What the cluster says about the topics that a version reads and does not own.
+    """The cluster's facts about the topics that a version reads and does not own.
 
     policies: each topic's `cleanup.policy`.
     read: the version's committed offsets, if it goes on from them.

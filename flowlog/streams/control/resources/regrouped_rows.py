@@ -66,7 +66,7 @@ def _can_check(regrouping: Regrouping) -> bool:
 
 
 class _GroupCheck:
-    """Compares a regrouped table's stored states with those that the new functions compute."""
+    """A comparison of a regrouped table's stored states with those that the new functions give."""
 
     def __init__(self, admin: Admin, topology: Topology, regrouping: Regrouping) -> None:
         table, by, node = regrouping

@@ -31,7 +31,7 @@ from flowlog.wire.unread import MARKERS_MAX
 
 @dataclass(frozen=True, slots=True)
 class SinkPartition:
-    """What the target and the cluster say about one partition.
+    """The facts about one partition of a sink's topic, from the target and from the cluster.
 
     position: the target's; None if it has none, or does not keep positions.
     reset: the last one that made the app write this sink's results again.

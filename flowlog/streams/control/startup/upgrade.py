@@ -169,7 +169,7 @@ class UpgradePlan:
 
 
 class _Migration:
-    """Writes the conversion of an `UpgradePlan` in one transaction."""
+    """The conversion that an `UpgradePlan` describes, which is written in one transaction."""
 
     def __init__(self, admin: Admin, plan: UpgradePlan, writes: AdminTransaction) -> None:
         self._admin, self._plan, self._writes = admin, plan, writes

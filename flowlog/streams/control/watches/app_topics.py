@@ -52,7 +52,7 @@ Found = Mapping[str, TopicIdentity]
 
 
 class AppTopics:
-    """Prepares, watches and trims a worker's topics.
+    """The manager of a worker's topics, which prepares, watches and trims them.
 
     Its checks raise when a topic was deleted, recreated or given more partitions.
 

@@ -29,7 +29,7 @@ FRESH_MS: Final = 5_000
 
 
 class CompactionWatch:
-    """Checks offset gaps in the topics of tables for records lost to compaction.
+    """A watcher that checks offset gaps in the topics of tables for records lost to compaction.
 
     Requests block, so they should time out quickly.
     """

@@ -22,7 +22,7 @@ RECHECK_S: Final = 300.0
 
 
 class RetentionWatch:
-    """Compares the age of results with their topic's retention.
+    """A watcher that compares the age of results with their topic's retention.
 
     It never blocks, and reports a topic at most once in `RECHECK_S`.
     """

@@ -34,7 +34,7 @@ _replaced_ms = itemgetter(0)
 
 
 class TableHistory(Operator):
-    """Keeps the replaced rows of one partition of a table."""
+    """The operator that keeps the replaced rows of one partition of a table."""
 
     def __init__(
         self,

@@ -20,7 +20,7 @@ SAMPLED_SHARE: Final = 32
 
 
 class OrderWatch:
-    """Watches one partition of a step, and warns once if its records are out of order."""
+    """A check on one partition of a step, which warns once if its records are out of order."""
 
     def __init__(self, step: str, remedy: str, findings: dict[str, str]) -> None:
         """`findings`: by step, what the worker has said. All of its tasks share them."""

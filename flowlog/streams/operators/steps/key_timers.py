@@ -37,7 +37,7 @@ class DueTimer(NamedTuple):
 
 
 class KeyTimers:
-    """Finds the due timers of one clock."""
+    """A finder of the due timers of one clock."""
 
     def __init__(self, clock: TimerClock) -> None:
         self.clock = clock
@@ -65,7 +65,7 @@ class KeyTimers:
 
 @dataclass(slots=True)
 class TimerChanges:
-    """Collects the timers that one attempt of a call sets or cancels through its `fl.Ctx`.
+    """The timers that one attempt of a call sets or cancels through its `fl.Ctx`.
 
     Nothing changes until `apply`, which the task thread calls.
     """

@@ -27,7 +27,9 @@ class StateCell(Protocol):
 
 
 class _StepAsFold:
-    """Adapts a stateful function to a reducer (fold), from a state and a value to the next state.
+    """An adapter that makes a reducer (fold) of a stateful function.
+
+    A fold goes from a state and a value to the next state.
 
     So `StateGuard`, which rolls back failed calls, can run a batch before it encodes the states.
     """

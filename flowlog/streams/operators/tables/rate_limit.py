@@ -21,7 +21,7 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[int, bytes | None, bytes | None])
 
 
 class RateLimit:
-    """Holds back the updates of one partition of a table."""
+    """A rate limiter that holds back the updates of one partition of a table."""
 
     def __init__(
         self, schedule: Schedule, serde: Serde[Any], every_ms: int, stream_time_ms: int

@@ -117,7 +117,7 @@ class HoppingTable(WindowTable):
 
 
 class HoppingRowsTable(WindowTable):
-    """Aggregates the results of upstream hopping windows again, in the same windows.
+    """A table that aggregates the results of upstream hopping windows again, in those windows.
 
     Each result goes only to the window that starts at its time.
     """

@@ -21,7 +21,7 @@ SWEEPS_PER_RETENTION: Final = 10
 
 
 class ExpiredRows:
-    """Sweeps the expired rows out of one partition of a table whose rows are windows."""
+    """A sweep that removes the expired rows of one partition of a table whose rows are windows."""
 
     def __init__(self, store: Store, window: WindowKind, *, delay_ms: int) -> None:
         """`delay_ms`: how far behind the task's time a change of a window may come."""

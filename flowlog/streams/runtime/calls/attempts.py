@@ -67,7 +67,7 @@ class Item:
 
 
 class Attempts:
-    """Calls and retries one step's function.
+    """The runner that calls and retries one step's function.
 
     The pool has waited for the step's turn before it calls one of the `run` methods.
     """

@@ -6,7 +6,7 @@ from .call_pool import Call, Caller, CallPool
 
 
 class Batcher:
-    """Collects one step's records, and starts a call for each batch.
+    """A buffer that collects one step's records, and starts a call for each batch.
 
     Each record has a `Call` that never runs itself: it is a member of one that does.
     """

@@ -162,7 +162,10 @@ class _DebuggedLoop(asyncio.SelectorEventLoop):
 
 
 class CallPool:
-    """Runs a worker's concurrent calls. Its thread starts with the first call or resource."""
+    """The pool that runs a worker's concurrent calls.
+
+    Its thread starts with the first call or resource.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

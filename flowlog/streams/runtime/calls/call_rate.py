@@ -18,7 +18,10 @@ CATCH_UP_S: Final = 0.02
 
 
 class RateLimit:
-    """Spaces the attempts of one step in one worker. Used on the pool's loop."""
+    """A rate limiter that spaces the attempts of one step in one worker.
+
+    Used on the pool's loop.
+    """
 
     def __init__(
         self,

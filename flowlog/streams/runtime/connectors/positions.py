@@ -45,7 +45,7 @@ def committed_range(admin: Admin, source: DeclaredSource) -> dict[Partition, Off
 
 
 class Positions:
-    """Reads and writes the positions of one source.
+    """The reader and writer of one source's positions.
 
     They are written in the transactions of `output`, whose start has fenced the source's last
     reader.

@@ -47,7 +47,7 @@ _SPARED: Final = RUNTIME_POSITION + "spared "
 
 
 class Resnapshot:
-    """Tracks and completes a resync, during one run of a source."""
+    """The tracker that follows and completes a resync, during one run of a source."""
 
     def __init__(
         self,

@@ -187,7 +187,7 @@ class Connectors:
 
 
 class _ConnectorLoop:
-    """Runs and restarts one connector, and keeps its status."""
+    """The loop that runs and restarts one connector, and keeps its status."""
 
     def __init__(self, connector: DeclaredConnector, *, fills_table: bool) -> None:
         self.status = _new_status(connector)

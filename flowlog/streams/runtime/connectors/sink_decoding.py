@@ -19,7 +19,7 @@ from .table_rows import TableRowGuard
 
 
 class SinkRowDecoder:
-    """Decodes messages into a sink's rows.
+    """A decoder of a topic's messages into a sink's rows.
 
     The row of a key that was erased before the decoder was made becomes a delete.
     """

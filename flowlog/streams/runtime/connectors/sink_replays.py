@@ -64,7 +64,7 @@ class _Request(NamedTuple):
 
 
 class SinkReplays:
-    """Answers requests to replay dead letters, during one run of a sink."""
+    """The handler of requests to replay dead letters, during one run of a sink."""
 
     def __init__(
         self,

@@ -115,7 +115,7 @@ def _refuse_lost_write(sink: DeclaredSink, run: SinkRun, batch: SinkBatch) -> No
 
 
 class _SinkFeeder:
-    """Feeds a sink's target from its partitions, for one turn."""
+    """The loop that feeds a sink's target from its partitions, for one turn."""
 
     def __init__(
         self,

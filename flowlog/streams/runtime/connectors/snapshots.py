@@ -86,7 +86,9 @@ class Snapshots:
 
 
 class _FirstRows:
-    """Tells from a source's positions whether its initial rows (snapshot or backlog) are committed.
+    """A check whether a source's initial rows (snapshot or backlog) are committed.
+
+    It tells that from the source's positions.
 
     A source that began without `BACKLOG_POSITION`, as under release 0.2.0, is not waited for.
     """
@@ -105,7 +107,7 @@ class _FirstRows:
 
 
 class _Uses:
-    """Finds which of an app's sources fill tables, and which have the records that are joined with them."""
+    """An analysis of which sources fill tables, and which have the records joined with them."""
 
     def __init__(self, topology: Topology) -> None:
         roots = [source.node for part in topology.sub_topologies for source in part.sources]

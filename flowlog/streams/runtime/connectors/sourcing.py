@@ -85,7 +85,7 @@ def _open_output(source: DeclaredSource, turn: Turn) -> Output:
 
 
 class _SourceWriter:
-    """Writes one source's records and positions to the cluster, and commits them."""
+    """The writer that sends one source's records and positions to the cluster, and commits them."""
 
     def __init__(
         self,

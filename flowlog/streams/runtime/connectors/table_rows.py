@@ -20,7 +20,7 @@ from flowlog.streams.topology.upkeep.row_paths import row_types
 
 
 class TableRowGuard:
-    """Checks the rows of a table during one run of its sink.
+    """A guard that checks the rows of a table during one run of its sink.
 
     A sink goes back in its topic only when a run begins.
     """

@@ -38,7 +38,7 @@ _COMPACTED: Final = (
 
 
 class BackfillJob(Job[Backfills]):
-    """Reads earlier records, and hands them to the tasks that backfill."""
+    """The job that reads earlier records, and hands them to the tasks that backfill."""
 
     name = "a backfill"
 

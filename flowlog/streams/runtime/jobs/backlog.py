@@ -120,7 +120,9 @@ class _OwnShare(BacklogShare):
 
 
 class BacklogJob(Job[BacklogShare]):
-    """Lets event time go on, step by step, as the files that a worker started with are processed.
+    """The job that lets event time go on, step by step, during a backlog.
+
+    It does so as the files that the worker started with are processed.
 
     It releases the steps of the next rank whenever all before them is processed.
     """

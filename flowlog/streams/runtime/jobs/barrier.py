@@ -20,7 +20,7 @@ Positions = Mapping[TopicPart, TaskPosition]
 
 
 class Barriers:
-    """Tells a job whether the tasks of all workers have committed one of its phases.
+    """The check that tells a job whether the tasks of all workers have committed one of its phases.
 
     The jobs of a session share it, so that a pass reads the app's commits once at most.
     """

@@ -75,7 +75,7 @@ class ClockShare(Share):
 
 
 class ClockJob(Job[ClockShare]):
-    """Updates the rows that the wall clock has made due."""
+    """The job that updates the rows that the wall clock has made due."""
 
     name = "rows that go by the clock"
 

@@ -79,7 +79,7 @@ class DueShare(Share):
 
 
 class DueResultsJob(Job[DueShare]):
-    """Lets steps emit their due results in chunks.
+    """The job that lets steps emit their due results in chunks.
 
     It also asks for commits while a step has expired rows left, of which each commit deletes some.
     """

@@ -71,7 +71,7 @@ class EndShare(Share):
 
 
 class EndJob(Job[EndShare]):
-    """Closes the app's steps one after the other, once all input is processed."""
+    """The job that closes the app's steps one after the other, once all input is processed."""
 
     name = "the end of the input"
 

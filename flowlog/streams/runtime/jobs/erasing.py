@@ -19,7 +19,10 @@ from .scans import RowScan
 
 
 class RowSearch:
-    """Finds the rows of some keys in bounded steps. The task's stores must not change meanwhile."""
+    """A search for the rows of some keys, in bounded steps.
+
+    The task's stores must not change meanwhile.
+    """
 
     def __init__(self, task: Task, keys_by_step: Mapping[str, Collection[bytes]]) -> None:
         self.keys_by_step = keys_by_step

@@ -59,7 +59,7 @@ class ErasureShare(Share):
 
 
 class ErasureJob(Job[ErasureShare]):
-    """Follows the erasure log, and deletes the erased keys' rows from the tasks."""
+    """The job that follows the erasure log, and deletes the erased keys' rows from the tasks."""
 
     name = "an erasure"
 

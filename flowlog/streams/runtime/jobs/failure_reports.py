@@ -77,7 +77,7 @@ class ReportShare(Share):
 
 
 class ReportJob(Job[ReportShare]):
-    """Waits until the app has caught up, and then reports the rows that still fail."""
+    """The job that waits until the app has caught up, and then reports the rows that still fail."""
 
     name = "the report of failed rows"
 

@@ -80,7 +80,7 @@ class HistoryHold(Share):
 
 
 class HistoryJob(Job[HistoryHold]):
-    """Lets the time of each task's steps go on once the task has had all of a history."""
+    """The job that lets the time of a task's steps go on once the task has had all of a history."""
 
     name = "the end of a history"
 

@@ -26,7 +26,7 @@ class IndexShare(Share):
 
 
 class IndexJob(Job[IndexShare]):
-    """Builds the indexes that are due, a part in each pass."""
+    """The job that builds the indexes that are due, a part in each pass."""
 
     name = "an index build"
 

@@ -124,7 +124,7 @@ def _has_use_for_blocks(topology: Topology, sub_topology: SubTopology) -> bool:
 
 
 class LayoutJob(Job[LayoutShare]):
-    """Tells the tasks when new layouts are allowed, and lets stores give up their panes."""
+    """The job that tells tasks when new layouts are allowed, and lets stores give up panes."""
 
     name = "a change of layouts"
 

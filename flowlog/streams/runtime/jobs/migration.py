@@ -155,7 +155,7 @@ class RowWalks(Share):
 
 
 class MigrationJob(Job[RowWalks]):
-    """Advances the tasks' walks, with a commit for each batch."""
+    """The job that advances the tasks' walks, with a commit for each batch."""
 
     name = "a migration"
 

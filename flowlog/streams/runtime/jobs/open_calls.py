@@ -177,7 +177,7 @@ class CallsShare(Share):
 
 
 class OpenCallsJob(Job[CallsShare]):
-    """Reads waiting records back when tasks start.
+    """The job that reads waiting records back when tasks start.
 
     The tasks that start together share one read of the topic.
     """

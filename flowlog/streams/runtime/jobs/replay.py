@@ -66,7 +66,7 @@ class ReplayShare(Share):
 
 
 class ReplayJob(Job[ReplayShare]):
-    """Replays the dead letters that users ask for.
+    """The job that replays the dead letters that users ask for.
 
     It does nothing in an app without `fl.dlq()`.
     """

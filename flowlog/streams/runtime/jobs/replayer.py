@@ -88,7 +88,10 @@ def place_of(
 
 
 class Replayer:
-    """Retries dead letters in one task. It compiles a step's segment at that step's first retry."""
+    """The part of a task that retries dead letters.
+
+    It compiles a step's segment at that step's first retry.
+    """
 
     def __init__(
         self,

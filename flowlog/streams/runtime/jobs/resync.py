@@ -71,7 +71,7 @@ class ResyncShare(Share):
 
 
 class ResyncJob(Job[ResyncShare]):
-    """Follows the resync log, and runs a `TaskResync` for each task that has a request."""
+    """The job that follows the resync log, and runs a `TaskResync` for each task with a request."""
 
     name = "a resync"
 
@@ -160,7 +160,7 @@ class ResyncJob(Job[ResyncShare]):
 
 
 class TaskResync:
-    """Carries out one resync request in one task, batch by batch."""
+    """The work on one resync request in one task, which goes batch by batch."""
 
     def __init__(
         self,

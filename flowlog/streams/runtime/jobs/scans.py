@@ -64,7 +64,10 @@ class RowScan:
 
 
 class StoredRows:
-    """Reads the committed rows of one table partition as updates that the table can emit again."""
+    """A reader of the committed rows of one table partition.
+
+    It gives them as updates that the table can emit again.
+    """
 
     def __init__(self, node: StoreNode, store: Store) -> None:
         self._node, self._store = node, store

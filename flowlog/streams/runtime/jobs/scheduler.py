@@ -25,7 +25,10 @@ JobTable = Mapping[type[Job[Any]], Collection[type[Job[Any]]]]
 
 
 class Scheduler:
-    """Polls the jobs, and gives each its time. Used by the task thread only."""
+    """The part of a worker that polls the jobs, and gives each its time.
+
+    Used by the task thread only.
+    """
 
     def __init__(self, table: JobTable, tools: JobTools) -> None:
         self.is_busy = False

@@ -30,7 +30,7 @@ class UnknownLoadsShare(Share):
 
 
 class UnknownLoadsJob(Job[UnknownLoadsShare]):
-    """Asks the cluster whether the changelogs of the unknown loads still exist."""
+    """The job that asks the cluster whether the changelogs of the unknown loads still exist."""
 
     name = "the rows of removed views"
 

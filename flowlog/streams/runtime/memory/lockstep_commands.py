@@ -34,7 +34,7 @@ def repartition(worker: LockstepWorker, partitions: int) -> None:
 
 
 class LockstepSwitch:
-    """Runs a rebuild, or a rollback to a lower version, in a test.
+    """One run of a rebuild, or of a rollback to a lower version, in a test.
 
     The workers of both versions run whenever the command waits.
     """

@@ -24,7 +24,10 @@ Lags = Sequence[PartitionLag]
 
 
 class LagCollector(Collector):
-    """Collects the lag metrics. It asks the cluster at each scrape, in one thread at most."""
+    """The Prometheus collector of the lag metrics.
+
+    It asks the cluster at each scrape, in one thread at most.
+    """
 
     def __init__(self, app: str, read_lags: Callable[[], Lags]) -> None:
         """`read_lags` gives the partitions by topic."""

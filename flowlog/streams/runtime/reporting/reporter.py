@@ -53,7 +53,7 @@ HELD_MIN_S: Final = 1.0
 
 
 class Reporter:
-    """Makes the reports of one worker, through all its sessions."""
+    """The maker of one worker's activity reports, through all its sessions."""
 
     def __init__(self) -> None:
         self._run_id = uuid.uuid4().hex

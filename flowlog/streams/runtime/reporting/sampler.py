@@ -104,7 +104,7 @@ class Times:
 
 
 class Sampler:
-    """Samples the thread that creates it, until it is closed."""
+    """A profiler that samples the thread that creates it, until it is closed."""
 
     def __init__(self, times: Times, session: Session) -> None:
         self._times = times

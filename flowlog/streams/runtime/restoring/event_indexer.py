@@ -46,7 +46,7 @@ class _OpenIndex:
 
 
 class EventIndexer:
-    """Keeps the indexes of events up to date.
+    """The part of a worker that keeps the indexes of events up to date.
 
     One thread updates the indexes. Any thread may call `index_of`.
     """

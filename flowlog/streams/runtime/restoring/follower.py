@@ -55,7 +55,7 @@ class StoreToRestore:
 
 
 class Follower:
-    """Applies a changelog to one store.
+    """An updater that applies a changelog to one store.
 
     While it `needs_start`, call `start`, and then read from `next_offset` again.
     """

@@ -129,7 +129,10 @@ class GlobalHistory:
 
 
 class DecodedRows(Mapping[Any, Any]):
-    """Rows as a join's function sees them. It decodes each when it is read, so each reader has a copy."""
+    """A view of a global table's rows as a join's function sees them.
+
+    It decodes each when it is read, so each reader has a copy.
+    """
 
     def __init__(self, rows: Mapping[bytes, bytes], keys: Serde[Any], values: Serde[Any]) -> None:
         self._rows, self._keys, self._values = rows, keys, values

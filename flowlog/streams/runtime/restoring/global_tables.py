@@ -139,7 +139,9 @@ def _plain_row(
 
 
 class _Newest:
-    """Chooses among the rows of a key that is in several partitions, as it is once its topic has grown.
+    """The choice among the rows of a key that is in several partitions.
+
+    A key is so once its topic has grown.
 
     The timestamp decides, and then the partition that the key belongs to now.
     """
@@ -169,7 +171,7 @@ class _Newest:
 
 
 class _Continuity:
-    """Detects when the rows that were read may differ from those that a new reader would get.
+    """A check whether the rows that were read may differ from those that a new reader would get.
 
     A store finds its last commit in its changelog; see `follower`. These topics have other writers and no
     such numbers, so after a broker was away only reading them again shows what it has lost.
@@ -199,7 +201,7 @@ class _Continuity:
 
 
 class GlobalReader:
-    """Keeps a worker's global tables up to date between `start` and `close`."""
+    """The reader that keeps a worker's global tables up to date between `start` and `close`."""
 
     def __init__(
         self,

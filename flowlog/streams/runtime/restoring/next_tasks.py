@@ -19,7 +19,10 @@ from flowlog.streams.topology.topology import TaskId, Topology
 
 
 class NextTasks:
-    """Runs the group's assignor ahead of time. It assumes that all members read the app's topics."""
+    """A prediction of a worker's next tasks, which runs the group's assignor ahead of time.
+
+    It assumes that all members read the app's topics.
+    """
 
     def __init__(self, topology: Topology, counts: Mapping[str, int], member: GroupInput) -> None:
         self._topology, self._counts, self._assign = topology, counts, ASSIGNORS[member.assignor]

@@ -68,7 +68,10 @@ class RestoreJob:
 
 
 class Restorer:
-    """Restores stores in the background; `finished_jobs` returns the completed requests."""
+    """The part of a worker that restores stores in the background.
+
+    `finished_jobs` returns the completed requests.
+    """
 
     def __init__(self, transport: Transport, admin: Admin) -> None:
         self._clock = transport.clock

@@ -53,7 +53,7 @@ class _Records(NamedTuple):
 
 
 class CrashTrail:
-    """Notes which records this process works on, so that a native crash can be traced to them.
+    """A note of the records that this process works on, to trace a native crash to them.
 
     Callers use it only while `batches_left` or `calls_left` is not 0.
     """

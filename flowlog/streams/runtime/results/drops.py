@@ -21,7 +21,7 @@ _NO_KEY_IN_TOPIC: Final = "%s skips records of %s that have no key: %s"
 
 
 class Drops:
-    """Counts the dropped records of one task."""
+    """A counter of the records that one task's steps drop."""
 
     def __init__(self, tally: Tally) -> None:
         self._steps = tally.steps

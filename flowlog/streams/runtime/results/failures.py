@@ -64,7 +64,10 @@ class StoredError(Exception):
 
 
 class Failures:
-    """Applies each step's error policy and counts the failures."""
+    """A task's handler of failed records.
+
+    It applies each step's error policy and counts the failures.
+    """
 
     def __init__(
         self, app: str, default: OnError, outputs: Outputs, tally: Tally, inputs: StepInputs

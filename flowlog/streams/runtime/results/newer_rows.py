@@ -22,7 +22,7 @@ _NEWER_ROW: Final = (
 
 
 class NewerRows:
-    """Counts one task's joins with newer rows."""
+    """A counter of one task's joins with table rows that are newer than their records."""
 
     def __init__(self, topology: Topology, tally: Tally, warned: set[str]) -> None:
         """`warned`: the steps, shared by the worker's tasks."""

@@ -26,7 +26,7 @@ class _Piece(NamedTuple):
 
 
 class ParcelWriter:
-    """Packs the rows of one task's channels into records of the gather topic."""
+    """The writer that packs the rows of one task's channels into records of the gather topic."""
 
     def __init__(
         self,

@@ -32,7 +32,7 @@ from flowlog.streams.topology.graph.nodes import Node
 
 
 class RecordIds:
-    """Computes `ctx.id` for the records of one step in one task."""
+    """The generator of `ctx.id` for the records of one step in one task."""
 
     def __init__(self, app: str, node: Node) -> None:
         self._names = name_and_version(app)[0], node.name

@@ -45,7 +45,7 @@ NOT_KEPT: Final = "the value that the step got was not kept"
 
 
 class StepInputs:
-    """Describes the failed step's input for each dead letter of one task."""
+    """The part of a task that describes the failed step's input for each dead letter."""
 
     def __init__(self, topology: Topology, sub_topology: SubTopology, partition: int) -> None:
         self._app = topology.app

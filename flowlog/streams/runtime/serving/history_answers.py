@@ -24,7 +24,7 @@ PAGE_BYTES: Final = 16 << 20
 
 
 class HistoryAnswers:
-    """Answers queries for one aggregate's events and earlier states.
+    """The handler of HTTP queries for one aggregate's events and earlier states.
 
     It keeps the decryption keys of an erasable aggregate between requests.
     """

@@ -57,7 +57,9 @@ def may_suspend(function: AsyncFunction) -> bool:
 
 
 class AsyncStage(CallQueue):
-    """Runs a stateless async step: it submits a call to the worker's pool for each row as it comes.
+    """The stage that runs a stateless async step.
+
+    It submits a call to the worker's pool for each row as it comes.
 
     The pool's lanes keep a key's calls in order.
 

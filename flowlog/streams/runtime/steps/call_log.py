@@ -67,7 +67,7 @@ class OpenRecord:
 
 
 class CallLog:
-    """Stores the records and results that wait in one async step of one task."""
+    """The log that stores the records and results that wait in one async step of one task."""
 
     def __init__(self, node: CallingNode) -> None:
         self._node = node

@@ -25,7 +25,10 @@ PARTLY_LATE: Final = (
 
 
 class LateRecords:
-    """Counts a step's late records. It warns of the first, and each time their number doubles."""
+    """A counter of a step's late records.
+
+    It warns of the first, and each time their number doubles.
+    """
 
     def __init__(
         self, message: str, step: str, partition: int, why: Callable[[int], Lateness]

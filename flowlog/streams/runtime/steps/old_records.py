@@ -53,7 +53,7 @@ def take_eras(messages: Sequence[Any]) -> Sequence[Any]:
 
 
 class OldRecords:
-    """Filters the old records of erased keys in one task.
+    """A filter for the old records of erased keys in one task.
 
     It looks at no record unless the app has had an erasure.
     """

@@ -65,7 +65,7 @@ TimeArguments = Callable[[Segment, str], Mapping[str, Any]]
 
 
 class Pipeline:
-    """Runs messages through the steps of a sub-topology, into stores and outputs.
+    """A task's connected steps, which run a sub-topology's messages into stores and outputs.
 
     It does not decide which message comes next, or when to commit. Call `bind` before `run`.
     """

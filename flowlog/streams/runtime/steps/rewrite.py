@@ -39,7 +39,7 @@ _REPEATED: Final = [(REPEAT_HEADER, b"")]
 
 
 class Rewrite:
-    """Writes one store's rows to its changelog again, to shorten restores.
+    """The writer that copies one store's rows to its changelog again, to shorten restores.
 
     It first measures the rows, and gives up if they are too many as yet.
     """

@@ -57,7 +57,7 @@ class TaskStage(Protocol):
 
 
 class OperatorStage:
-    """Feeds an operator, and passes on what it emits or finds late.
+    """A stage that feeds an operator, and passes on what it emits or finds late.
 
     Downstream of steps that hold rows back, its time trails the task's by `delay_ms`. That time
     advances only at a commit, after those steps have emitted their rows.

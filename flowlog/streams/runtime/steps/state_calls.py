@@ -270,7 +270,7 @@ class StateCalls(CallQueue):
 
 
 class StateCallStage(OperatorStage):
-    """Runs an async step with state, by handing its rows and its time to `StateCalls`.
+    """The stage of an async step with state, which hands its rows and its time to `StateCalls`.
 
     Its operator only keeps the states.
     """

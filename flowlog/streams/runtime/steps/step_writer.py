@@ -32,7 +32,10 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
 class StepWriter:
-    """Fills the outputs of one task. A row that its topic refuses counts as a failure of its step."""
+    """The writer that fills the outputs of one task.
+
+    A row that its topic refuses counts as a failure of its step.
+    """
 
     def __init__(
         self,

@@ -42,7 +42,7 @@ _END: Final = object()
 
 
 class TaskTraces:
-    """Starts and ends the spans of one task.
+    """The tracer that starts and ends the spans of one task.
 
     Used by the task thread, except `for_send` and what `around_calls` returns.
     """

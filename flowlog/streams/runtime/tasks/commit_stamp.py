@@ -16,7 +16,7 @@ JUMPS_KEPT: Final = 4
 
 
 class CommitStamp:
-    """Numbers the commits of one task, and names its tables in them."""
+    """The part of a task that numbers its commits, and names its tables in them."""
 
     def __init__(self, sub_topology: SubTopology, last: TaskPosition, *, now_ms: int) -> None:
         self.number = max(last.commit_number + 1, now_ms)

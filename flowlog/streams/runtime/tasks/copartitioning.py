@@ -38,7 +38,7 @@ HASHES_OF_BATCH: Final = 2
 
 
 class PlacementCheck:
-    """Checks how keys are partitioned and spelled in the topics whose records reach state.
+    """A check of how keys are partitioned and spelled in the topics whose records reach state.
 
     The tasks of a worker share one check.
     """
@@ -112,7 +112,7 @@ class PlacementCheck:
 
 
 class KeySample:
-    """Samples one topic's keys, to detect producers that put a key into different partitions."""
+    """A sample of one topic's keys, to detect producers that put a key in different partitions."""
 
     def __init__(self, partition_count: int) -> None:
         self._count = partition_count
@@ -185,7 +185,7 @@ class FirstKeys:
 
 
 class CopartitionCheck:
-    """Compares the first keys of the topics that a sub-topology reads."""
+    """A check that compares the first keys of the topics that a sub-topology reads."""
 
     def __init__(self, partition_count: int, external: Sequence[str], own: Sequence[str]) -> None:
         self._topics = {

@@ -7,7 +7,10 @@ from flowlog.streams.runtime.steps.pipeline import Pipeline
 
 
 class FirstRows:
-    """Adds the initial rows that a task's stores lack. It looks in the store, so each is committed once."""
+    """The writer of the initial rows that a task's stores lack.
+
+    It looks in the store, so each is committed once.
+    """
 
     def __init__(self, pipeline: Pipeline) -> None:
         topics = [

@@ -27,7 +27,7 @@ WAIT_CALLS: Final = 4
 
 
 class Pace:
-    """Adapts batch sizes to measured processing times."""
+    """The policy that adapts batch sizes to measured processing times."""
 
     def __init__(self) -> None:
         self._limits: dict[TaskId, int] = {}

@@ -60,7 +60,7 @@ _COMMITS_LOST: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """What a starting task knows from its last offset commit.
+    """The facts that a starting task knows from its last offset commit.
 
     position: None where the last commit is not by this app.
     moved: topics whose offsets the app did not commit itself, or that have none.
@@ -87,7 +87,7 @@ class Start:
 
 
 class StateCheck:
-    """Checks a task's state before the task runs.
+    """The checks of a task's state before the task runs.
 
     Used by the task thread; `claim` also by the standbys.
     """

@@ -63,7 +63,7 @@ class _Restoring:
 
 
 class TaskSet:
-    """Opens, restores and closes a worker's tasks.
+    """The set of a worker's tasks, which opens, restores and closes them.
 
     Used by the task thread; `running` may be read by others.
     """

@@ -57,7 +57,7 @@ _AFTER_WRITING: Final = (
 
 
 class AheadCheck:
-    """Decides whether a record's time is too far in the future to advance stream time.
+    """A check whether a record's time is too far in the future to advance stream time.
 
     It applies a `Horizon` to one clock of a task.
     """
@@ -121,7 +121,7 @@ class AheadCheck:
 
 
 class UnitCheck:
-    """Checks the unit of the times that one topic or step gives."""
+    """A check of the unit of the times that one topic or step gives."""
 
     __slots__ = ("_is_needed", "_is_step", "_name", "_rules", "_task", "floor_ms")
 

@@ -22,7 +22,7 @@ def with_nulls(described: DataType) -> DataType:
 
 
 class AbsentFields:
-    """Removes the nulls that stand for absent fields from the plain values of one type."""
+    """A converter that removes the nulls for absent fields from the plain values of one type."""
 
     def __init__(self, described: DataType) -> None:
         self._type = described

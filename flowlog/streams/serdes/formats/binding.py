@@ -19,7 +19,9 @@ T = TypeVar("T")
 
 
 class Place(NamedTuple):
-    """Where a format is used: the keys or values of one topic, with the app's schema registry.
+    """The place where a format is used: the keys or values of one topic.
+
+    It has the app's schema registry too.
 
     `subject` is TOPIC-key or TOPIC-value.
     """

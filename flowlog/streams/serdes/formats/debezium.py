@@ -96,7 +96,7 @@ def _reader(place: Place, row: str | None) -> PayloadReader:
 
 
 class PayloadReader:
-    """Decodes a Debezium key or event to its payload and the schemas of its columns.
+    """A decoder of a Debezium key or event to its payload and the schemas of its columns.
 
     The columns are those of the payload, or of its field `row`.
     """

@@ -127,7 +127,9 @@ def writer_schema(registry: AnyRegistry, schema_id: int, kind: SchemaType) -> An
 
 
 class Cached(Generic[T]):
-    """Caches objects (`T`) that a serde derives from the schema registry, such as a decoder per schema id.
+    """A cache of objects (`T`) that a serde derives from the schema registry.
+
+    An example is a decoder per schema id.
 
     Another registry starts afresh.
     """

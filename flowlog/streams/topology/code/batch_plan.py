@@ -125,7 +125,7 @@ def _is_plain(source: Source) -> bool:
 
 
 class _Planner:
-    """Makes the `BatchPlan` of one sub-topology."""
+    """The planner that makes the `BatchPlan` of one sub-topology."""
 
     def __init__(self, topology: Topology, sub_topology: SubTopology) -> None:
         self._topology = topology

@@ -90,7 +90,7 @@ _FAIL_WITH_ROW: Final = "fail(error, message, (key, value, time))"
 
 
 class Fuser(TimeWriter):
-    """Writes the code of one segment: consecutive steps that are fused into one function."""
+    """The code generator for one segment: consecutive steps that are fused into one function."""
 
     skips_old_events = True
     """Whether an aggregate's replayed events go only to the branches with state."""

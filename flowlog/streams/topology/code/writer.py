@@ -63,7 +63,7 @@ class Cursor:
 
 
 class CodeWriter:
-    """Collects a segment's source lines, the step of each, and the parameters of its factory."""
+    """A collector of a segment's source lines, the step of each, and its factory's parameters."""
 
     def __init__(self, name: str, constants: Mapping[str, Any]) -> None:
         self._name = name

@@ -79,7 +79,9 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Staleness(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Why a store's rows may differ from those of a fresh run; see `control/checks/stale_tables`.
+    """The reason why a store's rows may differ from those of a fresh run.
+
+    See `control/checks/stale_tables`.
 
     computed_by, progress: the code that computed the rows, and how far it had come. If that code is
         back before the store has come any further, the store is right again.

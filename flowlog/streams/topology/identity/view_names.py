@@ -13,7 +13,7 @@ from .definition import StoreDefinition
 
 
 class ViewNames:
-    """Finds the view that each step or store belongs to.
+    """A look-up of the view that each step or store belongs to.
 
     `earlier`: the stores of earlier code, whose views may have had other parts.
     """

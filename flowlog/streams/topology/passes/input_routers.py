@@ -147,7 +147,7 @@ def _router(topology: Topology, source: Source, placement: Placement, number: in
 
 
 class _RouterFuser(Fuser):
-    """Writes the code of a router."""
+    """The code generator for a router."""
 
     def fuse(self, node: RouterNode, route: Topic[Any, Any]) -> Segment:
         self._step, self._input = node, UNREAD

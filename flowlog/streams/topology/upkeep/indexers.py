@@ -26,7 +26,7 @@ ERROR_LENGTH_MAX: Final = 300
 
 
 class TableIndexer:
-    """Computes one secondary index's sortable values for the state store; see `RowIndexer`."""
+    """The `RowIndexer` that computes one secondary index's sortable values for the state store."""
 
     def __init__(self, node: StoreNode, index: TableIndex) -> None:
         self._node, self._index = node, index

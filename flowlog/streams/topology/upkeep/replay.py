@@ -116,7 +116,7 @@ def replay_segment(
 
 
 class _ReplayFuser(PartialFuser):
-    """Writes a segment that begins at the step of a dead letter."""
+    """The code generator for a segment that begins at the step of a dead letter."""
 
     def fuse(self, step: Node, serde: Serde[Any] | None) -> Segment:
         self._step, self._fail = step, "fail(error, message, (key, raw, time))"

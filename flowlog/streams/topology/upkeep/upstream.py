@@ -16,7 +16,7 @@ from .build_scope import steps_behind
 
 
 class Upstream:
-    """Finds the steps that lie before a step, also across topics.
+    """A look-up of the steps that lie before a step, also across topics.
 
     writers: by topic, the steps that write it. None stands for those that only a running function knows.
     """

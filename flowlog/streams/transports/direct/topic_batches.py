@@ -15,7 +15,7 @@ from flowlog.streams.ports import Refused, SignedRows
 
 
 class TopicBatches:
-    """Collects a topic's rows in batches, by partition.
+    """A buffer that collects a topic's rows in batches, by partition.
 
     Full batches go to the producer at once, and the others at `hand_over`.
     """

@@ -33,7 +33,7 @@ from .sender import open_sender
 
 
 class DirectTransport(ClusterTransport):
-    """Opens a worker's consumers, producers and admin clients on the direct client.
+    """The factory for a worker's consumers, producers and admin clients on the direct client.
 
     It needs the native codec.
     """

@@ -19,7 +19,7 @@ LOOK_S: Final = 2.0
 
 
 class AddressWatch:
-    """Compares the brokers behind the bootstrap address with those at the start."""
+    """A watcher that compares the brokers behind the bootstrap address with those at the start."""
 
     def __init__(self, settings: ClientSettings) -> None:
         """Raises `ClientError` if the cluster does not respond."""

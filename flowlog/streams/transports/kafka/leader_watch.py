@@ -37,7 +37,7 @@ RECONNECT_S: Final = 5.0
 
 
 class LeaderWatch:
-    """Compares the end offsets that the consumer has seen with those of the leaders.
+    """A watcher that compares the end offsets that the consumer has seen with the leaders' own.
 
     The task thread calls it. Its own thread, which asks the leaders, starts with the first
     partition.

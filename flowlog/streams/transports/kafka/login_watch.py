@@ -27,7 +27,10 @@ _RELAY_S: Final = 0.5
 
 
 class LoginWatch:
-    """Checks whether all brokers refuse the login. It sends nothing until a refusal is noted."""
+    """A watcher that checks whether all brokers refuse the login.
+
+    It sends nothing until a refusal is noted.
+    """
 
     def __init__(self, settings: ClientSettings, brokers: Callable[[], Sequence[Address]]) -> None:
         self._settings = dataclasses.replace(settings, timeout_s=LOGIN_S)

@@ -19,7 +19,10 @@ LEAVE_WAIT_S: Final = 3.0
 
 
 class KafkaTransport(ClusterTransport):
-    """Opens a worker's consumers, producers and admin clients on librdkafka. It connects on first use."""
+    """The factory for a worker's consumers, producers and admin clients on librdkafka.
+
+    It connects on first use.
+    """
 
     def open_admin(self, *, is_quick: bool = False) -> KafkaAdmin:
         return KafkaAdmin(self.cluster.quick() if is_quick else self.cluster)

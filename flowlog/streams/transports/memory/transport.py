@@ -16,7 +16,10 @@ from .readers import MemoryInput
 
 
 class MemoryTransport:
-    """Opens a worker's clients on the in-memory cluster. Each start of a worker's process gets a new one."""
+    """The factory for a worker's clients on the in-memory cluster.
+
+    Each start of a worker's process gets a new one.
+    """
 
     def __init__(self, cluster: MemoryCluster, settings: ClientSettings | None = None) -> None:
         self.settings = settings or ClientSettings()

@@ -18,7 +18,7 @@ RELAX_AFTER_S: Final = 60.0
 
 
 class CommitThrottle:
-    """Enforces a minimum time between two commits, which grows with each POLICY_VIOLATION."""
+    """A minimum time between two commits, which grows with each POLICY_VIOLATION."""
 
     def __init__(self) -> None:
         self._level = 0

@@ -20,7 +20,7 @@ RENEW_S: Final = 2.0
 
 
 class QuotaRation:
-    """Limits the input records between two commits, once a quota has slowed a transaction."""
+    """A limit on the input records between two commits, once a quota has slowed a transaction."""
 
     def __init__(self) -> None:
         self.count = 0

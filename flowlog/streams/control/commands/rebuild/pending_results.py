@@ -21,7 +21,10 @@ from flowlog.streams.windows.kinds import SessionWindow
 
 
 class PendingResults:
-    """Compares the timers and open sessions of the recomputed steps that both versions have."""
+    """A comparison of two versions' timers and open sessions.
+
+    It covers the recomputed steps that both versions have.
+    """
 
     def __init__(self, admin: Admin, topology: Topology, live: str, kept: Collection[str]) -> None:
         self._admin, self._app = admin, topology.app

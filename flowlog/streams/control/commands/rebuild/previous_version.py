@@ -110,7 +110,10 @@ def delete_previous(admin: Admin, app: str, versions: Versions) -> None:
 
 
 class LetterRelease:
-    """Writes the dead letters of a rebuild's accepted failures, if the command is late with them."""
+    """A worker's fallback that writes the dead letters of a rebuild's accepted failures.
+
+    It does so if the command is late with them.
+    """
 
     def __init__(self, admin: Admin, app: str) -> None:
         """`app`: the worker's application id."""
@@ -140,7 +143,7 @@ class LetterRelease:
 
 
 class VersionExpiry:
-    """Deletes the replaced version from within a worker, once the time for a rollback is over."""
+    """A worker's cleanup that deletes the replaced version once the time for a rollback is over."""
 
     def __init__(self, admin: Admin, app: str) -> None:
         self._admin, self._app = admin, app

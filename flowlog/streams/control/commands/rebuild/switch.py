@@ -37,7 +37,10 @@ SHORT_ROUND_S: Final = 5.0
 
 
 class VersionSwitch:
-    """Makes a rebuilt version live. One run of a command may try that several times."""
+    """The last stage of a rebuild, which makes the rebuilt version live.
+
+    One run of a command may try that several times.
+    """
 
     def __init__(
         self, admin: Admin, topology: Topology, plan: RebuildPlan, options: RebuildOptions

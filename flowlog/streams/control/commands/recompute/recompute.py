@@ -86,7 +86,7 @@ class Decision:
 
 
 class Recompute:
-    """Compares the state with the code and the files, and recomputes it if need be.
+    """The procedure that compares the state with code and files, and recomputes it if need be.
 
     Nothing changes before `apply`, so a worker may still run.
     """

@@ -25,7 +25,7 @@ from flowlog.streams.topology.topology import Source, SubTopology, Topology
 
 
 class TaskSplit:
-    """Splits the tasks of one sub-topology.
+    """The split of one sub-topology's tasks into those of a greater partition count.
 
     All that it writes must be committed with the positions that it returns.
     """

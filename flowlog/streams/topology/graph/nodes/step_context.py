@@ -25,7 +25,10 @@ OperatorT = TypeVar("OperatorT", bound=Operator)
 
 
 class Pulse(Protocol):
-    """Lets the worker act between two calls of the app's functions; see `runtime.steps.pulse`."""
+    """The interface that lets the worker act between two calls of the app's functions.
+
+    See `runtime.steps.pulse`.
+    """
 
     is_due: bool
 
