@@ -55,7 +55,7 @@ ERASED_AFTER_S: Final = 0.05
 
 @dataclass(frozen=True)
 class Outcome(Generic[S]):
-    """What a command that was accepted has done.
+    """The result of a command that was accepted.
 
     Attributes:
         events: its events; there may be none.
@@ -71,7 +71,10 @@ class Outcome(Generic[S]):
 
 
 class Commands:
-    """Sends one aggregate's commands on a connection, and reads its states. Any thread may use it."""
+    """A client that sends one aggregate's commands on a connection, and reads its states.
+
+    Any thread may use it.
+    """
 
     def __init__(self, connection: Connection, node: DeciderNode) -> None:
         self._connection = connection

@@ -47,7 +47,10 @@ class TakesCommands(Protocol):
 
 
 class Ids(Protocol):
-    """Generates `ctx.id`, a record's idempotency key; see `runtime.tasks.record_ids.RecordIds`."""
+    """The interface that generates `ctx.id`, a record's idempotency key.
+
+    See `runtime.results.record_ids.RecordIds`.
+    """
 
     def next_number(self, message: Any) -> int: ...
 
@@ -61,7 +64,10 @@ def _refuse_to_send(*_: Any) -> NoReturn:
 
 
 class Ctx:
-    """The current record. The object is reused for every record: do not keep it."""
+    """A user function's context: the current record's metadata, and ways to send and set timers.
+
+    The object is reused for every record: do not keep it.
+    """
 
     __slots__ = (
         "_id",
@@ -266,7 +272,10 @@ class Batch(list[V]):
 
 
 class ResourceParameter(Generic[T]):
-    """`fl.Resource[T]`: the parameter gets the `@app.resource` of type T. Type checkers see a T."""
+    """The annotation `fl.Resource[T]`, whose parameter gets the `@app.resource` of type T.
+
+    Type checkers see a T.
+    """
 
 
 if TYPE_CHECKING:

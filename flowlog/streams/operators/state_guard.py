@@ -32,7 +32,7 @@ example because it is late. The key's later rows are then not folded ahead eithe
 
 
 class Folded(NamedTuple):
-    """Stands for the value of a row that was folded ahead.
+    """A placeholder for the value of a row that was folded ahead.
 
     results: what a step has given for it.
     has_state: whether the step has found or left a state.
@@ -48,7 +48,10 @@ _FOLDED: Final = Folded()
 
 
 class StateGuard:
-    """Keeps encoded copies of one operator's states, and restores them after a failed call."""
+    """A guard that restores one operator's states after a failed call.
+
+    It keeps encoded copies of them for that.
+    """
 
     def __init__(self, serde: Serde[Any]) -> None:
         self._encode = serde.encode

@@ -20,7 +20,7 @@ from .timing import TIMING
 
 @dataclass(frozen=True, slots=True)
 class LeaderView:
-    """What the client knows of a partition's leader.
+    """A snapshot of what the client knows of a partition's leader.
 
     epoch: -1 if it is not known.
     confirmed_s: a time at which the leader had no records beyond `end_offset`, or -inf.
@@ -34,7 +34,7 @@ class LeaderView:
 
 
 class Failover:
-    """Follows the leaders of one partition.
+    """A tracker of one partition's leaders, which notices when one has failed.
 
     A leader has failed if it fell silent, and the partition then got a new leader epoch. One that
     hands over in good order is never silent, and it sends its producers on to the next.

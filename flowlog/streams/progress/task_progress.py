@@ -50,7 +50,7 @@ class Steps(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """What a task has to do after a check.
+    """The result of a check: the timers and idle windows that a task has to attend to.
 
     timer_lag_s: it has processed all input older than this, so wall-clock timers up to then may fire.
         None if they are not to be looked at.
@@ -65,7 +65,7 @@ NOTHING_DUE: Final = Due(None, ())
 
 
 class TaskProgress:
-    """Advances one task's stream time, and reports it in marks and commits."""
+    """The tracker that advances one task's stream time, and reports it in marks and commits."""
 
     def __init__(
         self,

@@ -68,7 +68,7 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class QueryHost(TaskHost, Protocol):
-    """What query routing needs from the process that it runs in: a worker, or a client."""
+    """The interface of query routing to the process that it runs in: a worker, or a client."""
 
     @property
     def own_address(self) -> str:
@@ -99,7 +99,7 @@ class QueryHost(TaskHost, Protocol):
 
 
 class RoutedTables(LocalTables):
-    """Serves queries locally, or forwards them to the partition's owner."""
+    """The query service that answers locally, or forwards a query to the partition's owner."""
 
     def __init__(self, worker: QueryHost) -> None:
         super().__init__(worker)

@@ -40,7 +40,7 @@ PAUSE_S: Final = 1.0
 
 
 class PollWait(NamedTuple):
-    """How long a poll waits.
+    """The decision how long a poll waits for input.
 
     gathers: the poll lets a trickle arrive for the whole time, and no message ends it early.
     """
@@ -53,7 +53,10 @@ NO_WAIT: Final = PollWait(0.0)
 
 
 class Pacing(ABC):
-    """Decides when a worker's loop polls, works and commits. Times are monotonic."""
+    """The policy that decides when a worker's loop polls, works and commits.
+
+    Times are monotonic.
+    """
 
     holds_commits = False
     """Whether steps leave their work for a commit that the caller makes."""

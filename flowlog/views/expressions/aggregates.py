@@ -290,7 +290,7 @@ def _result_type(name: str, types: list[SqlType]) -> SqlType | None:
 
 @dataclass(frozen=True, slots=True)
 class AggregatePlan:
-    """How aggregates are computed.
+    """The plan for computing SQL aggregates: one `fl.agg`, and expressions over its results.
 
     agg: takes the rows of the input. Its results are objects of the class `output.declared`.
     output: reads those results.
@@ -329,7 +329,10 @@ def _computed(name: str, code: Callable[..., Any] | str, kind: SqlType, *args: E
 
 
 class _Planner:
-    """Chooses the columns of `fl.agg` that aggregates need. Calls share equal columns."""
+    """The planner that chooses the columns of `fl.agg` that aggregates need.
+
+    Calls share equal columns.
+    """
 
     def __init__(self, source: Input, table: str) -> None:
         self.kept: dict[tuple[str, Expr | None], tuple[Column, fl.Column]] = {}

@@ -51,7 +51,10 @@ _compile_once: Final = lru_cache(maxsize=32)(compile)
 
 @dataclass(frozen=True, slots=True)
 class TupleInput:
-    """Rows that are tuples of SQL values. With `is_bare`, a row is the value of its only column."""
+    """The description of a generated function's input rows, if they are tuples of SQL values.
+
+    With `is_bare`, a row is the value of its only column.
+    """
 
     columns: Sequence[Column]
     may_be_none: bool = False
@@ -60,7 +63,9 @@ class TupleInput:
 
 @dataclass(frozen=True, slots=True)
 class ClassInput:
-    """Rows of a declared type, whose columns are those of `columns_of`, with this `table`.
+    """The description of a generated function's input rows, if they have a declared type.
+
+    Their columns are those of `columns_of`, with this `table`.
 
     local_time: in this timestamptz, a value without a zone is in local time and not in UTC.
     """
@@ -158,7 +163,7 @@ class _Value(NamedTuple):
 
 
 class _Writer:
-    """Writes and compiles the source of one function.
+    """A code generator that writes and compiles the source of one function.
 
     Columns are read into variables, by `lines`. All else is expressions, so CASE and AND are lazy.
     A long part that is read in several places is an inner function, which runs at its first use.

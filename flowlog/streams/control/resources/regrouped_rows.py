@@ -66,7 +66,7 @@ def _can_check(regrouping: Regrouping) -> bool:
 
 
 class _GroupCheck:
-    """Compares a regrouped table's stored states with those that the new functions compute."""
+    """A comparison of a regrouped table's stored states with those that the new functions give."""
 
     def __init__(self, admin: Admin, topology: Topology, regrouping: Regrouping) -> None:
         table, by, node = regrouping
@@ -161,7 +161,7 @@ class _GroupCheck:
 
 
 class _CodeFailedError(Exception):
-    """A function or a type of the app has raised the error in `args`."""
+    """A wrapper for the error, in `args`, that a function or a type of the app has raised."""
 
 
 @contextmanager

@@ -105,7 +105,10 @@ class Call:
 
 
 class Pause(NamedTuple):
-    """A step starts no attempt before `until_s`, because one has raised `RetryLaterError`."""
+    """A pause of a step, one of whose attempts has raised `RetryLaterError`.
+
+    The step starts no attempt before `until_s`.
+    """
 
     until_s: float
     reason: str
@@ -159,7 +162,10 @@ class _DebuggedLoop(asyncio.SelectorEventLoop):
 
 
 class CallPool:
-    """Runs a worker's concurrent calls. Its thread starts with the first call or resource."""
+    """The pool that runs a worker's concurrent calls.
+
+    Its thread starts with the first call or resource.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -96,7 +96,7 @@ def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> Work:
 
 @dataclass
 class _UnmovedOffsetError(Exception):
-    """After a write, the writer still gives the offset from before."""
+    """The error for a sink's writer that still gives the earlier offset after a write."""
 
     run: SinkRun
     batch: SinkBatch
@@ -115,7 +115,7 @@ def _refuse_lost_write(sink: DeclaredSink, run: SinkRun, batch: SinkBatch) -> No
 
 
 class _SinkFeeder:
-    """Feeds a sink's target from its partitions, for one turn."""
+    """The loop that feeds a sink's target from its partitions, for one turn."""
 
     def __init__(
         self,

@@ -28,7 +28,7 @@ from .job import IsOver, Job, JobTools, Need, follow
 
 
 class ErasureShare(Share):
-    """A task's progress in erasures.
+    """The job's state in one task: its progress in erasures.
 
     It holds the input while the task is behind or has paused, and the time during a search.
     """
@@ -59,7 +59,7 @@ class ErasureShare(Share):
 
 
 class ErasureJob(Job[ErasureShare]):
-    """Follows the erasure log, and deletes the erased keys' rows from the tasks."""
+    """The job that follows the erasure log, and deletes the erased keys' rows from the tasks."""
 
     name = "an erasure"
 

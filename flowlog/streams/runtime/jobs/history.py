@@ -33,7 +33,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
 class HistoryHold(Share):
-    """Stops the time of one task's steps while a source's history is read.
+    """The job's state in one task, which stops the steps' time while a source's history is read.
 
     It also delays the handover to a new version of the app, which must close a history's windows first.
     """
@@ -80,7 +80,7 @@ class HistoryHold(Share):
 
 
 class HistoryJob(Job[HistoryHold]):
-    """Lets the time of each task's steps go on once the task has had all of a history."""
+    """The job that lets the time of a task's steps go on once the task has had all of a history."""
 
     name = "the end of a history"
 

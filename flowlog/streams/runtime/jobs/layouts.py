@@ -36,7 +36,7 @@ _ENTRY_BYTES: Final = 17  # beside a name in a commit: its quotes, and a time
 
 
 class LayoutShare(Share):
-    """Which layouts a task's stores may use, and do use.
+    """The job's state in one task: which layouts its stores may use, and do use.
 
     While stores give up their panes, it holds the input, the time and the queries of these.
     """
@@ -124,7 +124,7 @@ def _has_use_for_blocks(topology: Topology, sub_topology: SubTopology) -> bool:
 
 
 class LayoutJob(Job[LayoutShare]):
-    """Tells the tasks when new layouts are allowed, and lets stores give up their panes."""
+    """The job that tells tasks when new layouts are allowed, and lets stores give up panes."""
 
     name = "a change of layouts"
 

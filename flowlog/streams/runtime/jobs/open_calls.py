@@ -40,7 +40,7 @@ _LOST: Final = "%s lacks %d records that waited in %s, task %s. They get no resu
 
 
 class CallsShare(Share):
-    """Stores and loads one task's waiting records.
+    """The job's state in one task, which stores and loads that task's waiting records.
 
     It holds the task's input and time until the stored rows are read.
     """
@@ -177,7 +177,7 @@ class CallsShare(Share):
 
 
 class OpenCallsJob(Job[CallsShare]):
-    """Reads waiting records back when tasks start.
+    """The job that reads waiting records back when tasks start.
 
     The tasks that start together share one read of the topic.
     """

@@ -54,7 +54,7 @@ _TRANSPORT_HEADERS: Final = (TIME_HEADER, DELETE_HEADER)
 
 
 class _ObstacleError(Exception):
-    """The letter cannot be replayed, and nothing has changed."""
+    """The error for a dead letter that cannot be replayed. Nothing has changed."""
 
 
 def place_of(
@@ -88,7 +88,10 @@ def place_of(
 
 
 class Replayer:
-    """Retries dead letters in one task. It compiles a step's segment at that step's first retry."""
+    """The part of a task that retries dead letters.
+
+    It compiles a step's segment at that step's first retry.
+    """
 
     def __init__(
         self,
