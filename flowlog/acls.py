@@ -143,7 +143,10 @@ class Acl(NamedTuple):
 
 
 class AclFilter(NamedTuple):
-    """Selects entries. None and `ANY` match everything; `*` matches only an entry's own `*`."""
+    """A filter that selects ACL entries.
+
+    None and `ANY` match everything; `*` matches only an entry's own `*`.
+    """
 
     resource_type: int = ANY
     resource_name: str | None = None
@@ -201,7 +204,10 @@ def _pattern_of(acl: Acl) -> tuple[int, int, str]:
 
 
 class AclIndex:
-    """Entries by pattern and principal. A decision takes one lookup for each length that a prefix has."""
+    """An index of ACL entries by pattern and principal, which decides on accesses.
+
+    A decision takes one lookup for each length that a prefix has.
+    """
 
     def __init__(self, acls: Iterable[Acl] = ()) -> None:
         self._patterns: dict[tuple[int, int, str], _ByPrincipal] = {}

@@ -14,7 +14,10 @@ if TYPE_CHECKING:
 
 
 class FlowlogError(Exception):
-    """The root: catching it catches whatever flowlog raises on purpose."""
+    """The base class of flowlog's errors.
+
+    Catching it catches whatever flowlog raises on purpose.
+    """
 
     def __init__(
         self, message: str, *, code: str = "ERROR", hint: str = "", try_command: str = ""
@@ -28,7 +31,7 @@ class FlowlogError(Exception):
 
 
 class ConfigError(FlowlogError):
-    """A setting, option or definition that cannot be used as given."""
+    """The error raised for a setting, option or definition that cannot be used as given."""
 
     def __init__(self, message: str, *, hint: str = "", try_command: str = "") -> None:
         super().__init__(message, code="CONFIG", hint=hint, try_command=try_command)
@@ -51,4 +54,7 @@ def first_cause(error: BaseException) -> BaseException:
 
 
 class StorageError(OSError):
-    """A log directory cannot be trusted or used any more; the broker takes it offline."""
+    """The error raised when a log directory cannot be trusted or used any more.
+
+    The broker takes it offline.
+    """

@@ -121,7 +121,10 @@ def _holder(unit: Unit, current: dict[Partition, str]) -> str | None:
 
 
 class _Room:
-    """Counts how many more units each member may take. The total equals the unassigned units."""
+    """The count of how many more units each member may take.
+
+    The total equals the unassigned units.
+    """
 
     def __init__(self, members: tuple[str, ...], unit_count: int, loads: Counter[str]) -> None:
         self.share, self.extras = divmod(unit_count, len(members))

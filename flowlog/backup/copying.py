@@ -103,7 +103,7 @@ class Copying:
 
 
 class LogCopier:
-    """Copies one log at one cut."""
+    """A copier of one partition's log into the backup, up to one cut."""
 
     def __init__(
         self, log: LogCut, before: PartitionCopy | None, client: WireClient, copying: Copying
@@ -252,11 +252,11 @@ class LogCopier:
 
 
 class BrokerLostError(DisturbedError):
-    """The leader does not answer, so its other logs need not be tried."""
+    """The error raised when a log's leader does not answer. Its other logs need not be tried."""
 
 
 class _PieceWriter:
-    """Writes runs to files of about `PIECE_BYTES`, and lists those that are finished."""
+    """A writer of batch runs to files of about `PIECE_BYTES`, which lists the finished files."""
 
     def __init__(self, log: LogCut, copying: Copying, pieces: list[Piece]) -> None:
         self._log, self._copying, self._pieces = log, copying, pieces

@@ -9,11 +9,14 @@ from flowlog.errors import FlowlogError
 
 
 class DisturbedError(Exception):
-    """The cluster changed, or a broker failed, so that this cut cannot be copied. Take another."""
+    """The error raised when a cut cannot be copied, so that another must be taken.
+
+    The cluster has changed, or a broker has failed.
+    """
 
 
 class DamagedError(FlowlogError):
-    """A file of a backup is missing, or is not what was written."""
+    """The error raised when a file of a backup is missing, or is not what was written."""
 
     def __init__(self, path: str, what: str) -> None:
         super().__init__(

@@ -42,7 +42,7 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class File(msgspec.Struct, frozen=True):
-    """A file in `data`."""
+    """A manifest's entry for one file in `data`: its name, size and checksum."""
 
     name: Annotated[str, msgspec.Meta(pattern=DATA_NAME)]
     size_bytes: int
@@ -54,7 +54,10 @@ class File(msgspec.Struct, frozen=True):
 
 
 class Piece(File, frozen=True):
-    """A file of batches: from the first one's base offset to the last one's end, exclusive."""
+    """A manifest's entry for one file of record batches.
+
+    Its offsets reach from the first batch's base offset to the last one's end, exclusive.
+    """
 
     start_offset: int
     end_offset: int
@@ -63,7 +66,10 @@ class Piece(File, frozen=True):
 
 
 class PartitionCopy(msgspec.Struct, frozen=True):
-    """A partition's log. The first piece may begin before `start_offset`."""
+    """A manifest's entry for one partition's log: its offsets, and the files that hold it.
+
+    The first piece may begin before `start_offset`.
+    """
 
     topic: str
     topic_id: UUID

@@ -32,7 +32,7 @@ _BEFORE_THE_FIRST: Final = {LOCK, IDENTITY + TEMPORARY, "lost+found"}
 
 @dataclass(slots=True)
 class Progress:
-    """Bytes done and expected, for another thread to show."""
+    """A progress counter of the bytes done and expected, for another thread to show."""
 
     done_bytes: int = 0
     total_bytes: int = 0

@@ -42,7 +42,7 @@ def _wake(woken: asyncio.Future[None]) -> None:
 
 
 class _Waker:
-    """Wakes the waiters of one event loop from other threads.
+    """A helper through which other threads wake the waiters of one event loop.
 
     Answers come in batches. A signal to the loop for each would cost a system call, at which the
     two threads would also trade the interpreter lock.

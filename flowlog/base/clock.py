@@ -14,7 +14,7 @@ PATIENCE_MS: Final = 3600 * 1000
 
 
 class Clock(Protocol):
-    """Wall-clock time for stored timestamps, monotonic time for deadlines."""
+    """The interface of a clock: wall time for stored timestamps, monotonic time for deadlines."""
 
     def now_ms(self) -> int:
         """Milliseconds since 1970 in UTC; may jump when somebody sets the machine's clock."""

@@ -22,7 +22,7 @@ CHECK_S: Final = 0.1
 
 
 class Debugger:
-    """The breakpoints of this process. One thread at a time has the prompt."""
+    """The handler of this process's `breakpoint()` calls. One thread at a time has the prompt."""
 
     def __init__(self) -> None:
         self.has_skipped = False

@@ -10,7 +10,7 @@ from flowlog.errors import ConfigError
 
 
 class MissingExtraError(ConfigError):
-    """An optional library is not installed."""
+    """The error raised when an optional library is not installed."""
 
 
 def require(module: str, *, extra: str, needed_by: str, alternative: str = "") -> Any:

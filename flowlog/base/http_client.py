@@ -20,7 +20,7 @@ SMALL_BODY_BYTES: Final = 16 << 10
 
 
 class HttpResponse(HTTPResponse):
-    """The final response: interim ones, such as 103 Early Hints, are skipped."""
+    """An HTTP response that skips the interim ones before it, such as 103 Early Hints."""
 
     def begin(self) -> None:
         super().begin()
@@ -30,7 +30,10 @@ class HttpResponse(HTTPResponse):
 
 
 class _Connection(HTTPConnection):
-    """Sends a small body in one packet with its head, so that the server wakes only once."""
+    """An HTTP connection that sends a small body in one packet with its head.
+
+    So the server wakes only once.
+    """
 
     _small_body = b""
 

@@ -177,7 +177,10 @@ class LineFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """Formats each line as one JSON object, in ASCII. A caller's `extra=` becomes fields."""
+    """A log formatter that makes each line one JSON object, in ASCII.
+
+    A caller's `extra=` becomes fields.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         fields = {
@@ -233,7 +236,7 @@ def _message(record: logging.LogRecord) -> str:
 
 
 class _Shortened:
-    """Wraps an argument of a log line, so that both %s and %r shorten it."""
+    """A wrapper of a log line's argument, which both %s and %r show shortened."""
 
     def __init__(self, value: object) -> None:
         self._value = value
@@ -277,7 +280,7 @@ class _Alike:
 
 
 class LogHandler(logging.StreamHandler[Any]):
-    """Logs to standard error, rate-limiting each kind of line.
+    """A logging handler that writes to standard error, and rate-limits each kind of line.
 
     flowlog's lines with the same format string are limited to `ALIKE_MAX` per `PERIOD_S`, or to one
     with `RARELY`. The number suppressed is logged with the first line after the period, or on

@@ -30,7 +30,7 @@ def python_command(*arguments: object) -> list[str]:
 
 
 class ChildProcess(subprocess.Popen[bytes]):
-    """A running child. Its input is a pipe, which also closes if the parent is killed."""
+    """A running child process. Its input is a pipe, which also closes if the parent is killed."""
 
     def __init__(
         self,

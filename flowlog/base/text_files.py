@@ -38,7 +38,7 @@ _LINE_END: Final = re.compile(rb"\r\n|\n|\r")
 
 
 class EncodingError(FlowlogError):
-    """The input is not text in the encoding that was named or detected."""
+    """The error raised when the input is not text in the encoding that was named or detected."""
 
     def __init__(self, message: str, *, hint: str = "save the file as UTF-8") -> None:
         super().__init__(message, code="TEXT_ENCODING", hint=hint)
@@ -239,7 +239,10 @@ def check_encoding(name: str) -> str:
 
 
 class _LineTooLongError(Exception):
-    """A line exceeds the limit. It is reported by the caller, which knows the line's number."""
+    """The error raised when a line exceeds the length limit.
+
+    It is reported by the caller, which knows the line's number.
+    """
 
 
 def _too_long(place: str, max_bytes: int) -> FlowlogError:

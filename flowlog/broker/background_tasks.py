@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 
 
 class HalfChangedError(FlowlogError):
-    """A change was interrupted, so what is in memory may differ from what is on disk."""
+    """The error raised when a change was interrupted, so that memory and disk may differ."""
 
 
 async def retrying(work: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments) -> None:

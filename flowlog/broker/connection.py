@@ -93,7 +93,10 @@ Waiting = tuple[Api, RequestHeader, Awaitable[Any], Callable[[int, Any], Body]]
 
 
 class Connection(asyncio.BufferedProtocol):
-    """Serves one socket. The event loop calls the protocol methods; all of it is on one thread."""
+    """The broker's side of one client connection, which serves the requests of its socket.
+
+    The event loop calls the protocol methods; all of it is on one thread.
+    """
 
     def __init__(
         self,

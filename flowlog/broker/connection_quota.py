@@ -15,7 +15,7 @@ KEPT_SHARE: Final = 10
 
 
 class ConnectionQuota:
-    """Counts connections by address. Pure."""
+    """The count of open connections by address, which refuses those over a limit. Pure."""
 
     def __init__(
         self, connections_max: int, per_address_max: int, overrides: Mapping[str, int] | None = None

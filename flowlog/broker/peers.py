@@ -72,11 +72,14 @@ PLAIN_DIALER: Final = Dialer()
 
 
 class PeerError(OSError):
-    """The other node is unreachable, timed out, or sent an invalid response."""
+    """The error raised when another node is unreachable, times out or sends an invalid response."""
 
 
 class PeerGoneError(PeerError):
-    """The connection was refused: the machine is up, but the process has ended."""
+    """The error raised when another node refuses the connection.
+
+    Its machine is up, but the process has ended.
+    """
 
 
 FollowUp = Callable[[memoryview], Buffer | None]

@@ -21,7 +21,10 @@ STALLED_MS: Final = 2_000
 
 
 class RequestMemory:
-    """Enforces `queued.max.request.bytes`; shared by all connections, on the event loop."""
+    """The memory budget for large requests, which enforces `queued.max.request.bytes`.
+
+    All connections share it, on the event loop.
+    """
 
     def __init__(self, max_bytes: int) -> None:
         """`max_bytes` below 0: no limit."""

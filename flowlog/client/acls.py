@@ -28,7 +28,7 @@ class AuthorizerSettings(NamedTuple):
 
 
 class AclAdmin(ClusterAdmin):
-    """Lists, adds and removes ACLs. All calls raise `ClientError`."""
+    """An admin client that lists, adds and removes ACLs. All calls raise `ClientError`."""
 
     def acls(self) -> list[Acl]:
         """Every entry, sorted by resource."""

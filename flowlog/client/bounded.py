@@ -122,7 +122,7 @@ class ReadBounds:
 
 
 class BoundedReader(ReadBounds):
-    """Reads ranges of partitions to their ends.
+    """A reader of partitions' offset ranges, which reads each to its end.
 
     Iterate over it for all messages, or `poll` and `close` it. It connects at the first poll.
     """

@@ -96,7 +96,10 @@ _TRY: Final[Mapping[str, str]] = {
 
 
 class ClientError(FlowlogError):
-    """A request to a broker that failed; `retriable` says that the same call may succeed later."""
+    """The error raised when a request to a broker fails.
+
+    `retriable` says that the same call may succeed later.
+    """
 
     def __init__(
         self,
@@ -117,7 +120,7 @@ class ClientError(FlowlogError):
 
 
 class NotServingError(ClientError):
-    """A broker is there, but closed the connection instead of responding."""
+    """The error raised when a broker is there, but closes the connection instead of responding."""
 
     def __init__(self, address: str) -> None:
         super().__init__(
@@ -129,7 +132,7 @@ class NotServingError(ClientError):
 
 
 class UnreachableError(ClientError):
-    """These addresses accept no TCP connection."""
+    """The error raised when the brokers' addresses in `reasons` accept no TCP connection."""
 
     def __init__(self, reasons: Mapping[Any, Exception]) -> None:
         def why(error: Exception) -> str:

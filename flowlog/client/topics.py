@@ -55,7 +55,10 @@ class TopicDetail:
 
 @dataclass(frozen=True, slots=True)
 class TopicIdentity:
-    """Distinguishes a recreated topic from its predecessor; `topic_id` as in `TopicDetail`."""
+    """A topic's id and partition count, which tell a recreated topic from its predecessor.
+
+    `topic_id` is as in `TopicDetail`.
+    """
 
     topic_id: str
     partition_count: int

@@ -50,7 +50,7 @@ _REPORT_AFTER_S: Final = 2.0
 
 
 class WireClient:
-    """Sends requests to a cluster, and waits for the responses.
+    """A blocking client that sends requests to a cluster, and waits for the responses.
 
     Any thread may use it. It connects on first use, and closes when it is dropped.
 

@@ -26,7 +26,7 @@ CONTEXTS_MAX: Final = 32
 
 
 class Contexts:
-    """Keeps a `Context` for each person.
+    """A cache that keeps a `Context` for each person.
 
     Thread-safe. A person's context closes when the login ends or has been idle.
     """

@@ -76,7 +76,7 @@ def paged(rows: Sequence[T], offset: int, limit: int) -> tuple[Sequence[T], dict
 
 
 class Endpoints:
-    """Makes the routes of one console."""
+    """A factory that makes the routes of one console from plain functions."""
 
     def __init__(self, contexts: Contexts) -> None:
         self._contexts = contexts
@@ -211,7 +211,7 @@ class Endpoints:
 
 
 class _Parameters:
-    """Parses a request's query or JSON body into the arguments of a route's function.
+    """A parser of a request's query or JSON body into the arguments of a route's function.
 
     It skips the function's first `own_count` parameters. Its methods raise `ConfigError`.
     """

@@ -15,7 +15,7 @@ Key = tuple[str, str]
 
 
 class History:
-    """Series of numbers that share their sample times.
+    """The recent rates and lags for charts, as series of numbers that share their sample times.
 
     A value takes four bytes. Every series ends at the last time; a new one is shorter.
     """

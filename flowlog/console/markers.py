@@ -78,7 +78,7 @@ class MarkerTally:
 
 
 class MarkerCounter:
-    """Counts the transaction markers in offset ranges.
+    """A counter of the transaction markers in offset ranges.
 
     One counter serves successive samples. It is not thread-safe.
     """

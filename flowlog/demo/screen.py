@@ -158,7 +158,7 @@ LINE_EVERY_S: Final = 2.0
 
 
 class Display:
-    """Shows the board on a console, as a context manager. `show` may be called at any rate."""
+    """A context manager that shows the board on a console. `show` may be called at any rate."""
 
     def __init__(self, console: Console) -> None:
         self._console = console

@@ -57,7 +57,7 @@ def missing_topics(cluster: Cluster) -> set[str]:
 
 
 class ClosedRecords:
-    """Reads the app's output topics from their start."""
+    """A reader of the app's output topics, from their start."""
 
     def __init__(self, cluster: Cluster) -> None:
         partitions = [part for topic in READ_TOPICS for part in partitions_of(cluster, topic)]
@@ -93,7 +93,10 @@ CONSOLE_CLOSED_S: Final = 60.0
 
 
 class Queries:
-    """Queries a worker's tables. Methods return None while it is unavailable (503, restart)."""
+    """An HTTP client that queries a worker's tables.
+
+    Methods return None while it is unavailable (503, restart).
+    """
 
     def __init__(self, http: str, access: HttpSettings | None = None) -> None:
         """Query the worker at `http`, which is HOST:PORT with or without a scheme."""

@@ -50,7 +50,10 @@ def avro_reader(schema: Parsed, names: Collection[str]) -> ArrayReader:
 
 
 class _Readers:
-    """Builds, for each part of one Avro schema, the reader that turns its values into an Arrow array."""
+    """A builder of readers for one Avro schema.
+
+    The reader for each part of the schema turns its values into an Arrow array.
+    """
 
     def __init__(self, schema: Parsed) -> None:
         self._definition = schema.definition

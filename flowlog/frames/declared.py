@@ -56,7 +56,7 @@ _TABLE_COLUMNS: Final = {"_window_start": "start_ms", "_window_end": "end_ms"}
 
 
 class Converter:
-    """Collects encoded keys and values as typed columns."""
+    """A collector that turns encoded keys and values into typed columns."""
 
     def __init__(self, name: str, key: Serde[Any], value: Serde[Any], *, skips: bool) -> None:
         """`skips`: whether an invalid row is left out with a warning."""

@@ -115,7 +115,10 @@ def table_key_reading(declared: PartType) -> Reading | None:
 
 
 class Formats:
-    """Chooses the decoders for a topic's keys and values. They share the registry's schemas."""
+    """A chooser of the decoders for a topic's keys and values.
+
+    They share the registry's schemas.
+    """
 
     def __init__(self, schemas: Decoder) -> None:
         self.schemas = schemas

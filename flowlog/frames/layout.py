@@ -39,7 +39,7 @@ Fields = dict[str, Any]
 
 
 class MisfitError(Exception):
-    """The records do not fit the columns, for this reason."""
+    """The error raised when records do not fit the columns. Its message gives the reason."""
 
 
 def is_json(field: Any) -> bool:

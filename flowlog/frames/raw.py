@@ -123,7 +123,7 @@ def _raise_losses(fetched: Fetched[Batch], bounds: ReadBounds) -> None:
 
 
 class _Collector:
-    """Joins the batches of several partitions, without an object for each record."""
+    """A buffer that joins the batches of several partitions, without an object for each record."""
 
     def __init__(self, topic: str) -> None:
         self._topic = topic

@@ -79,7 +79,7 @@ class Plan:
 
 
 class RecordColumns:
-    """Converts one topic's raw batches to typed columns. Any thread may call it."""
+    """A converter of one topic's raw batches to typed columns. Any thread may call it."""
 
     def __init__(
         self,

@@ -72,7 +72,10 @@ class Watch:
 
 
 class ColumnsChangedError(FlowlogError):
-    """A record does not fit the columns. `learn()` reads on and widens them; then scan again."""
+    """The error raised when a scan meets a record that does not fit the columns.
+
+    `learn()` reads on and widens them; then scan again.
+    """
 
     def __init__(self, message: str, learn: Callable[[], None]) -> None:
         super().__init__(message, code="COLUMNS_CHANGED")

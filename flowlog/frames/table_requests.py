@@ -29,11 +29,14 @@ _WAIT_S: Final = 5
 
 
 class SnapshotLostError(FlowlogError):
-    """A worker has lost the snapshot from which a partition was being read. The read can start again."""
+    """The error raised when a worker has lost the snapshot from which a partition was being read.
+
+    The read can start again.
+    """
 
 
 class TableRequests:
-    """Asks one worker for the rows of one table.
+    """A client that asks one worker for the rows of one table.
 
     Its methods raise `FlowlogError`: CANNOT_CONNECT, or the worker's error.
     """

@@ -37,14 +37,17 @@ RecordError = tuple[int, str]
 
 
 class CorruptBatchError(FlowlogError):
-    """The bytes are not a whole, undamaged record batch of format 2."""
+    """The error raised when bytes are not a whole, undamaged record batch of format 2."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="CORRUPT_BATCH")
 
 
 class DecompressedTooLargeError(FlowlogError):
-    """A batch expands to more bytes than the caller allows; nothing was kept of it."""
+    """The error raised when a batch expands to more bytes than the caller allows.
+
+    Nothing was kept of it.
+    """
 
     def __init__(self, codec: str, *, max_bytes: int) -> None:
         super().__init__(
@@ -54,7 +57,10 @@ class DecompressedTooLargeError(FlowlogError):
 
 
 class RejectedRecordsError(KafkaError):
-    """Some records of a batch violate a topic rule; the response lists them (KIP-467)."""
+    """The error raised when some records of a batch violate a topic rule.
+
+    The response lists them (KIP-467).
+    """
 
     def __init__(self, error_code: ErrorCode, record_errors: Sequence[RecordError]) -> None:
         place, message = record_errors[0]

@@ -30,7 +30,7 @@ _OLD_START: Final = Struct(">8xiI")
 
 
 class OldFormatError(CorruptBatchError):
-    """A message is intact, but has a format from before Kafka 0.11."""
+    """The error for a message that is intact, but has a format from before Kafka 0.11."""
 
 
 @dataclass(slots=True)

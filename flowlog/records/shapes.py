@@ -19,7 +19,10 @@ Encoding = Literal["json", "avro", "protobuf"]
 
 
 class Kind(IntEnum):
-    """How a value is stored. `native_source/values.h` has the same numbers."""
+    """The ways in which a value can be stored, for the native codec.
+
+    `native_source/values.h` has the same numbers.
+    """
 
     ANY = 0
     """Any JSON. It is only skipped."""

@@ -47,7 +47,7 @@ class Decoded:
 
 
 class Decoder:
-    """Decodes any key or value. Keep it: it asks for each schema once."""
+    """A decoder of any key or value, for display. Keep it: it asks for each schema once."""
 
     def __init__(self, find_schema: FindSchema) -> None:
         self._find_schema = find_schema

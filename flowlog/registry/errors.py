@@ -8,7 +8,10 @@ from flowlog.errors import FlowlogError
 
 
 class RegistryError(FlowlogError):
-    """The registry is away, is not set up, or refuses. No record is to blame: `on_error` never applies."""
+    """The error raised when the schema registry is away, is not set up, or refuses.
+
+    No record is to blame: `on_error` never applies.
+    """
 
     def __init__(self, message: str, *, code: str = "REGISTRY_REFUSED", hint: str = "") -> None:
         super().__init__(message, code=code, hint=hint)
@@ -20,7 +23,10 @@ class RegistryError(FlowlogError):
 
 
 class Refusal(IntEnum):
-    """`error_code` in Confluent's API. The first three digits are the HTTP status."""
+    """The reasons why a registry refuses a request, numbered as `error_code` in Confluent's API.
+
+    The first three digits are the HTTP status.
+    """
 
     BAD_REQUEST = 400
     INCOMPATIBLE = 409
@@ -55,4 +61,4 @@ class RefusedError(RegistryError):
 
 
 class InvalidSchemaError(ValueError):
-    """A text is not a schema of its type."""
+    """The error raised when a text is not a valid schema of its type."""

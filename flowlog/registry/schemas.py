@@ -23,7 +23,10 @@ DEPTH_MAX: Final = 100
 
 
 class Reference(msgspec.Struct, frozen=True):
-    """Another registered schema. `name` is an Avro type, a Protobuf import, or a `$ref`."""
+    """A schema's reference to another registered schema.
+
+    `name` is an Avro type, a Protobuf import, or a `$ref`.
+    """
 
     name: str
     subject: str

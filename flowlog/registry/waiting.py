@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class Pending(BaseException):
-    """Raised in place of waiting, while the request runs in another thread.
+    """The exception raised in place of waiting, while a registry request runs in another thread.
 
     Repeat the call once `done` has finished. It passes `except Exception`.
     """

@@ -45,7 +45,10 @@ Readable = Topic[Any, Any] | Table[Any, Any] | WindowedTable[Any, Any]
 
 
 class Client:
-    """The blocking calls of `with app.connect() as client:`. Any thread may use it."""
+    """A blocking client for an app's topics and tables, from `with app.connect() as client:`.
+
+    Any thread may use it.
+    """
 
     def __init__(self, app: RunnableApp, connection: Connection) -> None:
         self._app = app

@@ -109,7 +109,7 @@ class DataFolder:
 
 @dataclass(frozen=True, slots=True)
 class OpenFolder:
-    """A folder whose broker runs."""
+    """A data folder whose broker is running, with the settings for connecting to it."""
 
     folder: DataFolder
     holder: Holder
@@ -128,7 +128,10 @@ class OpenFolder:
 
 
 class FolderLock:
-    """The folder's `holder` file. The lock ends with its process, however that ends."""
+    """The lock on a data folder, which is taken on its `holder` file.
+
+    The lock ends with its process, however that ends.
+    """
 
     def __init__(self, folder: DataFolder) -> None:
         self.was_killed = False

@@ -41,7 +41,7 @@ _STILL_COUNTED: Final = (
 
 
 class Following:
-    """Decides which changes of files one worker may read.
+    """The policy that decides which changes of input files one worker may read.
 
     Make it after `Recompute.apply`, and give the worker its `backlog`.
 

@@ -37,7 +37,9 @@ READY_CHECK_S: Final = 0.02
 
 
 class Connecting:
-    """A connection to open. It is for `async with`, or for `with`, which gives a blocking `Client`.
+    """The context manager that `app.connect` and `app.running` return, which opens a connection.
+
+    It is for `async with`, or for `with`, which gives a blocking `Client`.
 
     Inside `with app.test():` it opens nothing, and uses the test's topics.
     """
@@ -143,7 +145,10 @@ def _may_replace(error: BaseException | None) -> bool:
 
 
 class _Block:
-    """Opens and closes the connection of one `with` block, and its worker if it has one."""
+    """The connection of one `with` block, and its worker if it has one.
+
+    It opens and closes both.
+    """
 
     def __init__(
         self, app: RunnableApp, settings: ClientSettings, worker: WorkerSettings | None

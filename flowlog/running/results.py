@@ -174,7 +174,7 @@ class RunTables(Mapping[str, RunTable]):
 
 
 class RunResults:
-    """Collects the results of one run.
+    """The collector of one run's results.
 
     Compile and run the app within `collecting`, and call `follow` and `keep` there.
     """
@@ -295,7 +295,10 @@ def _published_type(cluster: Cluster, node: StoreNode) -> DataType:
 
 
 class _ClosedStores:
-    """Opens a table's stores only while it is read, so that the next run can have them."""
+    """A reader of a finished run's tables, which opens their stores only while they are read.
+
+    So the next run can have them.
+    """
 
     def __init__(
         self, state_dir: Path, topology: Topology, stores: Mapping[str, Mapping[int, Store]]
@@ -369,7 +372,10 @@ def _gap(node: StoreNode, stream_time_ms: int) -> str:
 
 
 class _Collector:
-    """Writes a step's results to a topic, and after the run moves them to a temporary file."""
+    """A collector of one step's results.
+
+    It writes them to a topic, and after the run moves them to a temporary file.
+    """
 
     def __init__(self, node: Node, topic: str) -> None:
         assert node.value_serde is not None, node.name
@@ -441,7 +447,7 @@ class _Collector:
 
 @dataclass(eq=False)
 class _Spool:
-    """Records in a file without a name, which goes with this object."""
+    """A store of records in a temporary file without a name, which goes with this object."""
 
     _places: list[tuple[int, int]] = field(default_factory=list)
 

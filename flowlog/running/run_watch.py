@@ -36,7 +36,7 @@ REPLAY_S: Final = 30.0
 
 
 class RunWatch:
-    """Waits for a worker's sources, steps and sinks to finish.
+    """A watcher that waits for a worker's sources, steps and sinks to finish.
 
     It logs now and then what it waits for, and gives up on connectors that make no progress.
     """

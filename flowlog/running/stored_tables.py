@@ -110,7 +110,7 @@ class StoredTables:
 
 
 class _StoredApp:
-    """Stands in for an app's worker, so that the HTTP routes of tables can answer from its stores.
+    """A stand-in for an app's worker, so that the HTTP routes of tables can use its stores.
 
     Each table has tasks of its own.
     """
@@ -215,7 +215,7 @@ class _StoredApp:
 
 @dataclass(slots=True)
 class _StoredTask:
-    """Gives queries the store of one partition of a table, in place of a worker's task."""
+    """A stand-in for a worker's task, which gives queries the store of one partition of a table."""
 
     app: _StoredApp
     sub_topology: SubTopology
@@ -266,7 +266,10 @@ class _ShownStore:
 
 @dataclass(eq=False, kw_only=True)
 class _RecordedNode(StoreNode):
-    """Stands in for a table's node in the app's graph. It is made from the table's saved description."""
+    """A stand-in for a table's node in the app's graph.
+
+    It is made from the table's saved description.
+    """
 
     prefix: bytes
 

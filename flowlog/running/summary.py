@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class _WithTables:
-    """Gives a summary its tables.
+    """The base class of `RunSummary` that holds its result tables.
 
     The tables are no field of the summary, so they are not compared, copied or pickled with it.
     """
@@ -22,7 +22,9 @@ class _WithTables:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunSummary(_WithTables):
-    """What one run has done. The counts are by the name of a source, topic, step or sink.
+    """The summary of one batch run: its record counts and its result tables.
+
+    The counts are by the name of a source, topic, step or sink.
 
     read: the records that the sources have read, and that the steps have read of other input topics.
     written: the rows that the sinks have written.

@@ -53,7 +53,7 @@ _BATCH_ROWS: Final = 5_000
 
 
 class IndexRecord(msgspec.Struct, frozen=True):
-    """The description of one index.
+    """The saved description of one index of a table.
 
     `types` has, for each of its fields, the types of the values, as `type_to_json` gives them.
     """
@@ -209,7 +209,7 @@ def _needs_code(node: StoreNode) -> bool:
 
 
 class _ShownRows:
-    """Watches one store, and saves the table's rows in it as readers see them.
+    """A watcher of one store, which saves the table's rows in it as readers see them.
 
     It notes which rows change, and writes them when the store is closed.
     """

@@ -82,7 +82,7 @@ def is_message(annotation: Any) -> bool:
 
 
 class _AnnotationReader:
-    """Turns an annotation, and all annotations within it, into a `DataType`."""
+    """A translator of an annotation, and of all annotations within it, into a `DataType`."""
 
     def __init__(self, models: list[Any]) -> None:
         """`models`: the pydantic classes in the type. If there is one, pydantic writes all of it."""

@@ -123,7 +123,7 @@ def _field_of(field: Any, described: DataType) -> DataField:
 
 
 class _SchemaWriter:
-    """Writes the Avro schema of one type. A named type is defined where it is first used."""
+    """A writer of one type's Avro schema. A named type is defined where it is first used."""
 
     def __init__(self, scale: Scale | None) -> None:
         self._scale = scale

@@ -22,7 +22,7 @@ _NUMBERS: Final = ("int", "float", "decimal")
 
 
 class ClassFinder(TypeFinder):
-    """Finds the type that a class needs for undeclared values.
+    """A `TypeFinder` that finds the type that a class needs for undeclared values.
 
     Unlike its base, which infers a column's type, it also notes which values are null, and which fields are missing.
     """

@@ -74,7 +74,7 @@ def _is_attribute(name: str) -> bool:
 
 
 class ClassWriter:
-    """Collects the classes and imports that annotations need.
+    """A generator of Python source, which collects the classes and imports that annotations need.
 
     A class is a dataclass, unless it has to rename a field, which only a `msgspec.Struct` can.
     """

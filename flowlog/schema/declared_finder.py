@@ -30,7 +30,7 @@ def finder_for(declared: DataType, depth: int = 1) -> TypeFinder:
 
 
 class _ScalarFinder(TypeFinder):
-    """Finds the type of values that are declared as scalars.
+    """A finder of the type of values that are declared as scalars.
 
     The declared type holds until a value does not fit it. Then the type is inferred.
     """
@@ -93,7 +93,7 @@ class _ScalarFinder(TypeFinder):
 
 
 class _TimeTextFinder(_ScalarFinder):
-    """Finds the type of declared text that may spell times.
+    """A finder of the type of declared text that may spell times.
 
     It is text, unless all values are ISO 8601 of one type: dates, local times or instants.
     """
@@ -113,7 +113,10 @@ class _TimeTextFinder(_ScalarFinder):
 
 
 class _NestedFinder(TypeFinder):
-    """Finds the type of a declared list or record. Fields that are not declared are inferred."""
+    """A finder of the type of a declared list or record.
+
+    Fields that are not declared are inferred.
+    """
 
     def __init__(self, declared: DataType, depth: int) -> None:
         super().__init__(depth=depth)
@@ -141,7 +144,10 @@ class _NestedFinder(TypeFinder):
 
 
 class _MapFinder(TypeFinder):
-    """Finds the types of a declared map's keys and values. A value that is no map makes it JSON."""
+    """A finder of the types of a declared map's keys and values.
+
+    A value that is no map makes it JSON.
+    """
 
     def __init__(self, declared: DataType, depth: int) -> None:
         super().__init__(depth=depth)

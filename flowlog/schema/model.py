@@ -44,7 +44,9 @@ UNKNOWN_DEFAULT: Final = ""
 
 @dataclass(frozen=True, slots=True)
 class DataType:
-    """A type. An attribute that is None or empty was not declared, or does not apply to the kind.
+    """The format-neutral description of the type of a key, a value or a field.
+
+    An attribute that is None or empty was not declared, or does not apply to the kind.
 
     is_optional: the value may be None.
     bits, is_unsigned: the size of an int or a float. Python's integers have no size.

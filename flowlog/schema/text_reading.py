@@ -29,7 +29,10 @@ CLOCK_CHANGES: Final = {
 
 
 class TwoMeaningsError(Exception):
-    """Only an option can say what a text means. The message continues a sentence about the text."""
+    """The error raised when a text has several meanings, and only an option can say which holds.
+
+    The message continues a sentence about the text.
+    """
 
     def __init__(self, message: str, hint: str) -> None:
         super().__init__(message)
@@ -83,7 +86,7 @@ class Conventions:
 
 
 class TextReader:
-    """Reads the texts of one column as numbers, dates or times.
+    """A parser of one column's texts as numbers, dates or times.
 
     Its methods raise `TwoMeaningsError`, or a ValueError that continues a sentence about the text.
     """

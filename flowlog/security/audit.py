@@ -38,7 +38,7 @@ class _Denials:
 
 
 class Audit:
-    """Writes the audit log.
+    """The writer of the audit log.
 
     A denial that repeats within `PERIOD_MS` is logged once. Changes have no such limit.
     """

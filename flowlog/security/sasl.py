@@ -32,7 +32,10 @@ Requests = Generator[tuple[int, int, Any], Any, float]
 
 
 class LoginError(OSError):
-    """The server has refused the login, or has not proved that it knows the user."""
+    """The error raised when a SASL login fails.
+
+    The server has refused it, or has not proved that it knows the user.
+    """
 
 
 @dataclass(frozen=True)

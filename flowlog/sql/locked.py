@@ -69,12 +69,12 @@ class Failure(msgspec.Struct, frozen=True, tag=True):
 
 
 class QueryStoppedError(FlowlogError):
-    """The query was cancelled, or its time is over."""
+    """The error raised when a query was cancelled, or its time is over."""
 
 
 @dataclass(frozen=True, slots=True)
 class LockedJob:
-    """Work for the child.
+    """A job for the child process: the function to run, its arguments and the type of its replies.
 
     function: MODULE:NAME of a generator. It gets a function from `Decoding` to a new locked
         session, and then `arguments`.

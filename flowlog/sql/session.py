@@ -83,7 +83,10 @@ def _keeping_ctrl_c() -> Iterator[None]:
 
 
 class Session:
-    """Runs one statement at a time. Views, macros and settings last until `stack` is closed."""
+    """A DuckDB session over a cluster's topics and tables, which runs one statement at a time.
+
+    Views, macros and settings last until `stack` is closed.
+    """
 
     def __init__(
         self,

@@ -151,7 +151,7 @@ def _column(field: Any) -> str:
 
 
 class _Stream:
-    """Hands a table's batches to DuckDB through Arrow's stream protocol.
+    """An adapter that hands a table's batches to DuckDB through Arrow's stream protocol.
 
     DuckDB opens a stream for each use of a table.
     """

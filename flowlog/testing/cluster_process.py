@@ -39,7 +39,10 @@ class BrokerNetwork(Protocol):
 
 
 class ClusterProcess:
-    """Brokers by node id, starting at 1; each can be killed and restarted individually."""
+    """A test cluster of real brokers, each in a process of its own.
+
+    Node ids start at 1. Each broker can be killed and restarted individually.
+    """
 
     def __init__(
         self,

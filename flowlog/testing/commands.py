@@ -19,11 +19,10 @@ REQUEST_S: Final = 0.005
 
 
 class SimulatedCommand:
-    """A command that runs in a thread, taking turns with the simulation.
+    """An admin command that runs inside a simulation, in a thread of its own.
 
-    Its thread runs only while the simulation waits for it, so the seed still decides everything.
-
-    The workers run between any two of its requests.
+    The two take turns: the thread runs only while the simulation waits for it, so the seed still
+    decides everything. The workers run between any two of the command's requests.
     """
 
     def __init__(

@@ -65,7 +65,10 @@ Fault = Literal["dies", "freezes", "is refused"]
 
 
 class NotSettledError(AssertionError):
-    """The workers did not come to an end."""
+    """The error raised when a simulation does not come to rest within its time limit.
+
+    The app keeps working, a command does not end, or a worker is stuck in a step.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -561,7 +564,10 @@ class WorkerSimulation:
 
 
 class _AnyWorkersTables(LocalTables):
-    """Answers a query from the worker that has the task, as forwarding does."""
+    """A reader of the app's tables across all simulated workers.
+
+    It answers a query from the worker that has the task, as forwarding between real workers does.
+    """
 
     def __init__(self, simulation: WorkerSimulation) -> None:
         super().__init__(_AllWorkers(simulation))
@@ -574,7 +580,7 @@ class _AnyWorkersTables(LocalTables):
 
 
 class _AllWorkers:
-    """Presents the tasks of all simulated workers to queries, as if one process ran them."""
+    """A view of all simulated workers' tasks for queries, as if one process ran them."""
 
     def __init__(self, simulation: WorkerSimulation) -> None:
         self._simulation = simulation

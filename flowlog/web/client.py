@@ -26,7 +26,10 @@ log: Final = logging.getLogger("flowlog.web")
 
 
 class AccessError(FlowlogError):
-    """The server refuses the token, or this side refuses its certificate. Waiting does not help."""
+    """The error raised when the server refuses the token, or this side refuses its certificate.
+
+    Waiting does not help.
+    """
 
 
 def with_scheme(access: HttpSettings, address: str) -> str:

@@ -19,7 +19,10 @@ SWEEP_S: Final = 0.25
 
 
 class KeptConnections:
-    """A pool of idle connections, for any thread. While it has some, a thread closes the old ones."""
+    """A thread-safe pool of idle HTTP connections, by server.
+
+    While the pool is not empty, a background thread closes those that have been idle for `IDLE_S`.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -89,7 +89,10 @@ def compile_reader(schema: StructSchema, classes: Mapping[str, type[Any]], title
 
 
 class _ReaderSource:
-    """Writes the source of readers; one per message, so that each struct comes once."""
+    """A generator of the Python source that decodes a message's structs.
+
+    There is one per message, so that each struct comes once.
+    """
 
     def __init__(self, source: Source, classes: Mapping[str, type[Any]]) -> None:
         self._source = source
@@ -283,7 +286,9 @@ def compile_writer(
 
 
 class _WriterSource:
-    """Writes the source of writers; one per message, so that each struct comes once.
+    """A generator of the Python source that encodes a message's structs.
+
+    There is one per message, so that each struct comes once.
 
     If a field is nullable only in newer versions, older versions write null as empty, which had
     that meaning there (JoinGroup's `protocol_name`, "all topics" in Metadata 0).

@@ -89,7 +89,10 @@ class ForgottenTopic(msgspec.Struct):
 
 
 class FetchRequest(msgspec.Struct):
-    """A fetch; `replica_id` is -1 for a consumer, `isolation_level` 1 for read committed."""
+    """A decoded Fetch request.
+
+    `replica_id` is -1 for a consumer, and `isolation_level` is 1 for read committed.
+    """
 
     replica_id: int
     max_wait_ms: int

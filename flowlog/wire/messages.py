@@ -132,7 +132,7 @@ class ClassesOf:
 
 
 class Message:
-    """Every class of one API or data message, as attributes; see the module docstring."""
+    """A namespace with every class of one API or data message; see the module docstring."""
 
     def __init__(self, name: str) -> None:
         self._name = name

@@ -19,7 +19,7 @@ from uuid import UUID
 
 
 class ProtocolError(Exception):
-    """The bytes are not a valid Kafka message; their connection is closed.
+    """The error raised when bytes are not a valid Kafka message. Their connection is closed.
 
     The message says what was wrong and never repeats the bytes, so that it can be logged.
     """

@@ -92,7 +92,7 @@ class SmallProduce(msgspec.Struct, gc=False):
 
 
 class SmallProduceReader:
-    """Recognizes the small Produce requests of one connection."""
+    """A reader that recognizes the small Produce requests of one connection."""
 
     __slots__ = ("_frame_bytes_max", "_misses_left", "_template")
 

@@ -19,7 +19,10 @@ ReadAt = Callable[[int, int], bytes]
 
 
 class ObjectStoreError(FlowlogError):
-    """An operation has failed. If `is_lasting`, no retry helps."""
+    """The error raised when an operation on an object store fails.
+
+    If `is_lasting`, no retry helps.
+    """
 
     def __init__(self, problem: str, *, hint: str = "", is_lasting: bool = False) -> None:
         super().__init__(problem, code="STORAGE", hint=hint)
@@ -27,11 +30,14 @@ class ObjectStoreError(FlowlogError):
 
 
 class StoreBusyError(ObjectStoreError):
-    """Another writer has the lock."""
+    """The error raised when another writer has the store's lock."""
 
 
 class Upload(Protocol):
-    """A new file, which may be visible before it is whole. `finish` or `abandon` ends it."""
+    """The interface for writing a new file in chunks.
+
+    The file may be visible before it is whole. `finish` or `abandon` ends it.
+    """
 
     def write(self, chunk: bytes | bytearray | memoryview) -> None: ...
 
@@ -41,7 +47,9 @@ class Upload(Protocol):
 
 
 class ObjectStore(Protocol):
-    """Files by relative path, for several threads. A failure raises ObjectStoreError.
+    """The interface of a store of files by relative path, which several threads may use.
+
+    A failure raises ObjectStoreError.
 
     A file is durable when the call that completes it returns. Writers either compete with
     `create` and `replace`, or take turns with `locked` and `publish`.

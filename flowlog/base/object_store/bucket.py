@@ -57,14 +57,17 @@ T = TypeVar("T")
 
 
 class _Clients(NamedTuple):
-    """boto3's clients. `uploader` does not sign payloads, and is for verified uploads."""
+    """A bucket store's two boto3 clients.
+
+    `uploader` does not sign payloads, and is for verified uploads.
+    """
 
     client: Any
     uploader: Any
 
 
 class _NoCredentialsError(ObjectStoreError):
-    """The source of the credentials has failed, and may work later."""
+    """The error raised when the source of the S3 credentials has failed. It may work later."""
 
 
 class BucketStore:

@@ -44,7 +44,7 @@ LOGGER = ResourceType.BROKER_LOGGER
 
 
 class ConfigAdmin:
-    """Reads and changes settings."""
+    """The broker's service that reads and changes settings, for Kafka's config APIs."""
 
     def __init__(self, controller: Controller, given: BrokerConfig, node_id: int) -> None:
         self._controller = controller

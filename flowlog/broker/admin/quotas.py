@@ -170,7 +170,7 @@ def shown_order(limits: Mapping[str, float]) -> list[str]:
 
 
 class QuotaAdmin:
-    """Reads and changes quotas."""
+    """The broker's service that reads and changes the quotas in the cluster's metadata."""
 
     def __init__(self, controller: Controller) -> None:
         self._controller = controller

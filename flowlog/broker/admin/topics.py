@@ -87,7 +87,7 @@ class NewTopic:
 
 @dataclass(frozen=True, slots=True)
 class TopicDefaults:
-    """Defaults for the counts that a request does not specify."""
+    """The partition count and replication factor for a new topic whose request specifies none."""
 
     partition_count: int
     replication_factor: int

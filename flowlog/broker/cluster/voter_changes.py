@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 
 
 class VoterChanges:
-    """Changes the voter set of the metadata quorum.
+    """The part of a node that changes the voter set of the metadata quorum.
 
     `add`, `remove` and `update` are for the leader; they return once the change is committed.
     """

@@ -42,7 +42,7 @@ class MetadataLog(Protocol):
 
 
 class Controller:
-    """Serialises changes of the metadata and carries them out."""
+    """The writer of the cluster's metadata, which carries out one change at a time."""
 
     def __init__(
         self, log: MetadataLog, image: MetadataImage, make_room: Callable[[], bool] = lambda: False

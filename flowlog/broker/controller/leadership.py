@@ -453,7 +453,10 @@ def lead_with_longest(
 
 
 class IsrRequest(NamedTuple):
-    """A leader's proposal: the ISR with the broker epochs it knows; -1 is not checked."""
+    """A leader's proposal of a partition's new in-sync replicas (ISR).
+
+    Each comes with the broker epoch that the leader knows; -1 is not checked.
+    """
 
     leader: int
     leader_epoch: int

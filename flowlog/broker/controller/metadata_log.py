@@ -57,7 +57,10 @@ logger = logging.getLogger(__name__)
 
 
 class UnknownOutcomeError(StorageError):
-    """The disk failed during a write: only the next start shows whether the records survived."""
+    """The error raised when the disk fails during a write to the metadata log.
+
+    Only the next start shows whether the records survived.
+    """
 
 
 class PartitionMetadataLog:

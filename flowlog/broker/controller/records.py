@@ -83,7 +83,7 @@ class MetadataRecord(msgspec.Struct, frozen=True):
 
 
 class RegisterBrokerRecord(MetadataRecord, frozen=True, kw_only=True):
-    """A broker came up, and is fenced until it has caught up."""
+    """The record that registers a broker which came up. It is fenced until it has caught up."""
 
     broker_id: Int32
     is_migrating_zk_broker: Annotated[bool, BOOL, Since(2)] = False
@@ -99,21 +99,21 @@ class RegisterBrokerRecord(MetadataRecord, frozen=True, kw_only=True):
 
 
 class UnregisterBrokerRecord(MetadataRecord, frozen=True):
-    """A broker is removed permanently."""
+    """The record that removes a broker permanently."""
 
     broker_id: Int32
     broker_epoch: Int64
 
 
 class TopicRecord(MetadataRecord, frozen=True):
-    """A topic exists; its partitions follow in the same batch."""
+    """The record that creates a topic. Its partitions follow in the same batch."""
 
     name: String
     topic_id: Uuid
 
 
 class PartitionRecord(MetadataRecord, frozen=True, kw_only=True):
-    """A partition, whole: a later record replaces an earlier one."""
+    """The record of a partition's whole state. A later one replaces an earlier one."""
 
     partition_id: Int32
     topic_id: Uuid
@@ -162,21 +162,24 @@ class PartitionChangeRecord(MetadataRecord, frozen=True):
 
 
 class FenceBrokerRecord(MetadataRecord, frozen=True):
-    """A broker is fenced. Old logs only: now it is a BrokerRegistrationChangeRecord."""
+    """The record that fences a broker.
+
+    Old logs only: now it is a BrokerRegistrationChangeRecord.
+    """
 
     broker_id: Int32
     broker_epoch: Int64
 
 
 class UnfenceBrokerRecord(MetadataRecord, frozen=True):
-    """A broker is not fenced any more. Old logs only, too."""
+    """The record that ends a broker's fencing. Only old logs have it."""
 
     broker_id: Int32
     broker_epoch: Int64
 
 
 class RemoveTopicRecord(MetadataRecord, frozen=True):
-    """The topic, its partitions and its configuration are gone."""
+    """The record that removes a topic, its partitions and its configuration."""
 
     topic_id: Uuid
 
@@ -205,7 +208,7 @@ class UserScramCredentialRecord(MetadataRecord, frozen=True):
 
 
 class FeatureLevelRecord(MetadataRecord, frozen=True):
-    """A feature of the cluster is finalized at this level; 0 is off."""
+    """The record that finalizes a feature of the cluster at a level; 0 is off."""
 
     name: String
     feature_level: Int16
@@ -216,7 +219,7 @@ def _entity_part(kind: str, name: str | None) -> tuple[str, str | None]:
 
 
 class ClientQuotaRecord(MetadataRecord, frozen=True):
-    """A limit of an entity, set or removed.
+    """The record that sets or removes one quota of an entity, such as a user.
 
     `entity` has (kind, name) pairs; a name of None is the default of its kind.
     """
@@ -230,7 +233,10 @@ class ClientQuotaRecord(MetadataRecord, frozen=True):
 
 
 class ProducerIdsRecord(MetadataRecord, frozen=True):
-    """Producer ids below `next_producer_id` are allocated, the last block to this broker."""
+    """The record that allocates a block of producer ids to a broker.
+
+    All ids below `next_producer_id` are then allocated.
+    """
 
     broker_id: Int32
     broker_epoch: Int64
@@ -264,13 +270,13 @@ class AccessControlEntryRecord(MetadataRecord, frozen=True):
 
 
 class RemoveAccessControlEntryRecord(MetadataRecord, frozen=True):
-    """The ACL entry with this id is gone."""
+    """The record that removes the ACL entry with this id."""
 
     id: Uuid
 
 
 class NoOpRecord(MetadataRecord, frozen=True):
-    """Changes nothing; shows that the controller is alive."""
+    """A record that changes nothing, and shows that the controller is alive."""
 
 
 class ZkMigrationStateRecord(MetadataRecord, frozen=True):
@@ -280,36 +286,39 @@ class ZkMigrationStateRecord(MetadataRecord, frozen=True):
 
 
 class RemoveUserScramCredentialRecord(MetadataRecord, frozen=True):
-    """The user has no password of this mechanism any more."""
+    """The record that removes a user's password for one SCRAM mechanism."""
 
     name: String
     mechanism: Int8
 
 
 class BeginTransactionRecord(MetadataRecord, frozen=True):
-    """The following records take effect atomically, at the EndTransactionRecord."""
+    """The record that opens a metadata transaction.
+
+    The following records take effect atomically, at the EndTransactionRecord.
+    """
 
     name: Annotated[str | None, NULLABLE_STRING, Tagged(0)] = None
 
 
 class EndTransactionRecord(MetadataRecord, frozen=True):
-    """Commits the records since the BeginTransactionRecord."""
+    """The record that commits the records since the BeginTransactionRecord."""
 
 
 class AbortTransactionRecord(MetadataRecord, frozen=True):
-    """Discards the records since the BeginTransactionRecord."""
+    """The record that discards the records since the BeginTransactionRecord."""
 
     reason: Annotated[str | None, NULLABLE_STRING, Tagged(0)] = None
 
 
 class RemoveDelegationTokenRecord(MetadataRecord, frozen=True):
-    """The delegation token with this id is gone."""
+    """The record that removes the delegation token with this id."""
 
     token_id: String
 
 
 class RegisterControllerRecord(MetadataRecord, frozen=True):
-    """A controller came up."""
+    """The record that registers a controller which came up."""
 
     controller_id: Int32
     incarnation_id: Uuid
@@ -319,7 +328,10 @@ class RegisterControllerRecord(MetadataRecord, frozen=True):
 
 
 class ClearElrRecord(MetadataRecord, frozen=True):
-    """No replica of the topic is eligible to lead outside the ISR; an empty name is every topic."""
+    """The record that clears a topic's eligible leader replicas (ELR).
+
+    No replica outside the ISR is then eligible to lead. An empty name is every topic.
+    """
 
     topic_name: String
 
@@ -367,7 +379,7 @@ _BY_TYPE: Final = {codec.record: codec for codec in CODECS}
 
 
 class UnknownRecordError(StorageError):
-    """A record of a type or version that this release does not know."""
+    """The error raised for a record of a type or version that this release does not know."""
 
     def __init__(self, record: str) -> None:
         super().__init__(f"{record}: unknown to this flowlog; a newer one may support it")

@@ -73,7 +73,7 @@ class Topic(NamedTuple):
 
 
 class Topics(Protocol):
-    """The topics that exist now."""
+    """The interface through which groups look up the topics that exist now."""
 
     @property
     def version(self) -> int:

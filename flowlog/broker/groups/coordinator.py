@@ -74,7 +74,7 @@ R = TypeVar("R")
 
 
 class GroupCoordinator(Coordinator[GroupShard]):
-    """Coordinates the groups assigned to this broker."""
+    """The coordinator of the groups assigned to this broker: their membership and their offsets."""
 
     def __init__(
         self,

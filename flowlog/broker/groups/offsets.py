@@ -124,7 +124,7 @@ NOTHING: Final[Mapping[str, Mapping[int, CommittedOffset]]] = {}
 
 
 class OffsetStore:
-    """Offsets by group, topic and partition."""
+    """The committed and pending offsets of one shard's groups, by group, topic and partition."""
 
     def __init__(self) -> None:
         self._groups: dict[str, dict[str, dict[int, CommittedOffset]]] = {}

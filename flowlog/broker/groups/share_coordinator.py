@@ -82,7 +82,10 @@ NOTHING_TO_DELETE: Final = "There is no offset information to delete."
 
 
 class ShareGroupCoordinator:
-    """Coordinates this broker's share groups. No method but `describe` raises `KafkaError`."""
+    """The part of the group coordinator that serves this broker's share groups.
+
+    No method but `describe` raises `KafkaError`.
+    """
 
     def __init__(
         self, shard_of: Callable[[str], Shard], topics: Topics, persister: SharePersister

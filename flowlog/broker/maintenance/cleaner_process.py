@@ -23,14 +23,17 @@ STOP_SECONDS: Final = 5.0
 
 
 class CleaningFailedError(FlowlogError):
-    """A cleaning failed midway; output that was not swapped in is not used."""
+    """The error raised when the compaction of a log fails midway.
+
+    Output that was not swapped in is not used.
+    """
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="CLEANING")
 
 
 class CleanerProcess:
-    """Runs cleaning jobs in a subprocess, one at a time."""
+    """The broker's handle on the subprocess that runs compaction jobs, one at a time."""
 
     def __init__(self) -> None:
         self._process: asyncio.subprocess.Process | None = None

@@ -13,7 +13,7 @@ SLICE_S: Final = 0.001
 
 
 class Slices:
-    """Divides one task's loops into time slices of `SLICE_S`."""
+    """A timer that divides one task's loops into time slices of `SLICE_S`."""
 
     def __init__(self) -> None:
         self._until_s = perf_counter() + SLICE_S

@@ -116,7 +116,7 @@ class ReplicaProgress(NamedTuple):
 
 
 class Follower(Protocol):
-    """Builds a metadata image from the records that the quorum has committed."""
+    """The interface of the object that builds a metadata image from committed records."""
 
     async def apply(self, batches: Sequence[RecordBatchView]) -> None:
         """Apply the next batches."""
@@ -132,7 +132,10 @@ class Follower(Protocol):
 
 
 class _Log:
-    """The end of the log as the machine sees it: only what is on the disk counts."""
+    """The view of the metadata log that `RaftMachine` gets.
+
+    Its end is that of what is on the disk.
+    """
 
     def __init__(self, log: PartitionLog, snapshots: SnapshotFolder) -> None:
         self._log = log

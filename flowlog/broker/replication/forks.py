@@ -1,8 +1,9 @@
-"""Replication: finds records that differ from the leader's although offset and leader epoch are the same.
+"""Replication: finds the first offset at which a follower's records differ from its leader's.
 
-The first such offset is the *fork*, where a follower must truncate. Replication takes offset and
-epoch for proof of equal records. That fails when the metadata went back, as after a disk snapshot,
-and a leader epoch was used twice.
+That offset is the *fork*, where the follower must truncate. Replication normally assumes that
+records with the same offset and leader epoch are equal. They may not be if a leader epoch was used
+twice because the metadata went back in time, as after a disk snapshot was restored. So this module
+compares the batches' checksums.
 """
 
 from __future__ import annotations

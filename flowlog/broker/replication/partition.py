@@ -27,13 +27,13 @@ from .verification import ONGOING, Verification, Verifications
 
 
 class AppendWatcher(Protocol):
-    """Waits for records in the log, committed or not."""
+    """The interface of a waiter that is woken by new records in the log, committed or not."""
 
     def wake(self) -> None: ...
 
 
 class Watcher(Protocol):
-    """Waits for changes to partitions; `FetchWaiter` documents the members."""
+    """The interface of a waiter for changes to partitions. `FetchWaiter` documents the members."""
 
     reads_committed: bool
 

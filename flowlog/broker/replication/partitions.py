@@ -235,7 +235,7 @@ def _correct_last_epoch(log: PartitionLog, leader_epoch: int) -> None:
 
 
 class Partitions:
-    """Opens, serves and drops partitions as the metadata says."""
+    """This broker's partitions, which it opens, serves and drops as the metadata says."""
 
     def __init__(
         self,

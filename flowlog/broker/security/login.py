@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 
 class Guarded(Protocol):
-    """The connection, as its `Login` locks, unlocks and ends it."""
+    """The interface through which a `Login` locks, unlocks and ends its connection."""
 
     def lock(self) -> None: ...
 

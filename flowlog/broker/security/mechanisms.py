@@ -31,7 +31,10 @@ class Step(NamedTuple):
 
 
 class RefusedError(Exception):
-    """A failed login. Its text is for the broker's log, not for the client, and has no secret."""
+    """The error raised when a login fails.
+
+    Its text is for the broker's log, not for the client, and has no secret.
+    """
 
 
 class Exchange(Protocol):
@@ -43,7 +46,7 @@ class Exchange(Protocol):
 
 
 class PlainExchange:
-    """Checks a password against those in the JAAS line."""
+    """A PLAIN login, which checks a password against those in the JAAS line."""
 
     def __init__(self, passwords: Mapping[str, str]) -> None:
         self._passwords = passwords

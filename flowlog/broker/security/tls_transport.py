@@ -23,7 +23,7 @@ RECORD_BYTES: Final = 16 * 1024
 
 
 class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
-    """Encrypts and decrypts the bytes of one connection.
+    """An asyncio transport that encrypts and decrypts the bytes of one connection.
 
     It is a protocol to the socket, and a transport to the connection, which exists from the first
     byte.

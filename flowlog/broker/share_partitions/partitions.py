@@ -85,7 +85,10 @@ logger = logging.getLogger(__name__)
 
 
 class SharePartitions:
-    """Manages share partitions. The `run` task expires locks and performs background writes."""
+    """This broker's loaded share partitions and its share sessions.
+
+    The `run` task expires locks and performs background writes.
+    """
 
     def __init__(
         self,

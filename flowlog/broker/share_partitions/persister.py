@@ -41,7 +41,7 @@ def check_group_id(group_id: str) -> None:
 
 
 class SharePartitionKey(NamedTuple):
-    """Identifies a share partition."""
+    """The identity of a share partition: its group, topic and partition."""
 
     group_id: str
     topic_id: UUID
@@ -49,7 +49,7 @@ class SharePartitionKey(NamedTuple):
 
 
 class StateBatch(NamedTuple):
-    """Records from `first_offset` to `last_offset`, both inclusive, with one state and count."""
+    """A range of records with one delivery state and count. Both offsets are inclusive."""
 
     first_offset: int
     last_offset: int
@@ -81,7 +81,7 @@ class ShareStateUpdate(NamedTuple):
 
 
 class ShareStateSummary(NamedTuple):
-    """A state without its batches."""
+    """A share partition's state without its batches."""
 
     state_epoch: int
     leader_epoch: int

@@ -31,7 +31,7 @@ class AppendTime(NamedTuple):
 
 
 class AppendTimes:
-    """The samples of one log. Offsets ascend, and times never descend."""
+    """Samples of when one log's offsets were appended. Offsets ascend, and times never descend."""
 
     __slots__ = ("_thin_at", "late", "late_below", "offsets", "tick", "times_ms")
 

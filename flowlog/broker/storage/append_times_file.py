@@ -55,7 +55,7 @@ class _Row(NamedTuple):
 
 
 class AppendTimesFile:
-    """Reads and writes the file of one data directory."""
+    """The `append-times` file of one data directory, with the methods that read and write it."""
 
     def __init__(self, files: FileSystem, directory: str) -> None:
         self._files = files

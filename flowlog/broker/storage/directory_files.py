@@ -378,7 +378,7 @@ class WrittenCheckpoints:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointJob:
-    """Checkpoint files to write, by name.
+    """A job that writes checkpoint files, whose contents it has by name.
 
     The later job wins: a truncation writes lower offsets while a thread may still be writing the
     earlier ones.

@@ -73,7 +73,10 @@ def inspect_directory(files: FileSystem, path: str) -> FoundDirectory:
 
 
 class DirectorySurvey:
-    """All of `log.dirs`; `check_consistent` says whether a broker can start from them."""
+    """An inspection of all directories in `log.dirs`.
+
+    `check_consistent` says whether a broker can start from them.
+    """
 
     def __init__(self, files: FileSystem, paths: Sequence[str], *, starts_anew: bool) -> None:
         """With `starts_anew`, inconsistent data is set aside instead of refused."""
@@ -166,7 +169,7 @@ class DirectorySurvey:
 
 
 class DirectoriesError(ConfigError):
-    """The directories in `log.dirs` are inconsistent."""
+    """The error raised when the directories in `log.dirs` are inconsistent."""
 
     cluster_hint = ""
     """Replaces the hint and the command in a cluster, where other brokers have the records."""

@@ -53,7 +53,7 @@ _TEXT_FORMATS: Final[Mapping[str, tuple[re.Pattern[bytes], int]]] = {
 
 
 class NewerFormatError(ConfigError):
-    """Stored data has a format that only a newer release reads."""
+    """The error raised when stored data has a format that only a newer release reads."""
 
     def __init__(self, path: str, found: str) -> None:
         super().__init__(

@@ -25,7 +25,10 @@ from flowlog.records.batch import (
 
 
 class ReadOnlyFiles:
-    """The machine's files. Opened for reading only: it works on files of others and of backups."""
+    """A read-only view of the machine's file system.
+
+    So it works on files of others and of backups.
+    """
 
     def open(self, path: str) -> ReadableFile:
         """Raises OSError, also for a symbolic link and for what is not a regular file."""
@@ -59,7 +62,10 @@ CHUNK_BYTES: Final = 1024 * 1024
 
 
 class ScannedBatch(NamedTuple):
-    """A batch in its file. `header` holds no more than the header's bytes."""
+    """A batch that a scan has found: its position, its header, and the outcome of its checksum.
+
+    `header` holds no more than the header's bytes.
+    """
 
     position: int
     header: RecordBatchView
@@ -72,7 +78,10 @@ class ScannedBatch(NamedTuple):
 
 
 class Unreadable(NamedTuple):
-    """The file cannot be parsed from `position` on; always the last item of a scan."""
+    """A scan's report that the file cannot be parsed from `position` on.
+
+    It is always the last item.
+    """
 
     position: int
     what: str

@@ -32,7 +32,10 @@ PINNED_MAX: Final = 64
 
 
 class FlushPostponedError(StorageError):
-    """No space for a flush's auxiliary files; the flush can be retried."""
+    """The error raised when there is no space for a flush's auxiliary files.
+
+    The flush can be retried.
+    """
 
 
 @dataclass(slots=True)

@@ -53,7 +53,7 @@ class DirectoryStatus(NamedTuple):
 
 
 class LogManager:
-    """Manages logs across one or more `LogDirectory` instances."""
+    """All partition logs of a broker, across its data directories (`LogDirectory`)."""
 
     def __init__(
         self, directories: Sequence[LogDirectory], places: LogPlaces, *, missing: Sequence[str]

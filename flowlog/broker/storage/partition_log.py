@@ -106,7 +106,11 @@ class AppendResult(NamedTuple):
 
 
 class Cut(NamedTuple):
-    """The start of a truncation: a segment, a position in it, and the log's new end offset."""
+    """The place at which a log is truncated.
+
+    `segment` is an index into the log's segments, and `position` is the first byte to remove from
+    that segment. `end_offset` is the log's new end offset.
+    """
 
     segment: int
     position: int

@@ -47,7 +47,10 @@ _NO_BATCH: Final = CachedBatch(NO_SEQUENCE, NO_SEQUENCE, -1, 0, -1)
 
 
 class CorruptSnapshotError(FlowlogError):
-    """A snapshot that cannot be trusted; an older one and the log stand in for it."""
+    """The error raised for a producer snapshot that cannot be trusted.
+
+    An older one and the log stand in for it.
+    """
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="CORRUPT_SNAPSHOT")

@@ -163,7 +163,10 @@ TIMESTAMP_MAX: Final = 2**63 - 1
 
 
 class NeedsThreadError(Exception):
-    """The records of `batch` take too long to read on the event loop; nothing was done."""
+    """The error raised when the records of `batch` take too long to read on the event loop.
+
+    Nothing was done.
+    """
 
     def __init__(self, batch: RecordBatchView) -> None:
         super().__init__(f"{batch.record_count} records in {batch.size_bytes} bytes")

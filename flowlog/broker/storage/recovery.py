@@ -74,7 +74,7 @@ logger = logging.getLogger(__name__)
 
 
 class LogRecovery:
-    """Opens the log in one directory; used once."""
+    """The procedure that opens the log in one directory, and recovers it if need be; used once."""
 
     def __init__(
         self,

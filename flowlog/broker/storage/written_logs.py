@@ -50,7 +50,7 @@ NOT_KNOWN: Final = WrittenLog()
 
 
 class _Age(NamedTuple):
-    """Orders copies of the file by age; greater is newer."""
+    """A sort key that orders copies of `written-logs` by age; greater is newer."""
 
     start: int = 0
     beginning: int = 0

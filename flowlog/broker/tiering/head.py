@@ -24,7 +24,7 @@ ASIDE: Final = ".aside"
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):
-    """One remote segment, or a part of one.
+    """The head's description of one remote segment, or of a part of one.
 
     The offsets `[start, end)` are read from these objects, which may hold others too.
     """

@@ -30,7 +30,7 @@ class Owner(Struct, frozen=True):
 
 
 class ForeignStoreError(ObjectStoreError):
-    """The prefix is not this cluster's."""
+    """The error raised when the store's prefix does not belong to this cluster."""
 
 
 def check_owner(

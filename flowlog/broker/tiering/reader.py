@@ -42,7 +42,7 @@ logger = logging.getLogger(__name__)
 
 
 class RemoteReadError(KafkaError):
-    """A read from remote storage has failed.
+    """The error raised when a read from remote storage fails.
 
     The message names the store or the object, and is meant for the client.
     """
@@ -229,7 +229,7 @@ def _batches_in(chunk: Chunk, offset: int) -> Iterator[RecordBatchView]:
 
 
 class _Batches:
-    """Collects a read's batches from chunks. Leading batches without records are left out.
+    """A collector of one read's batches from chunks. Leading batches without records are left out.
 
     librdkafka takes a response that has only those for a truncated one.
     """

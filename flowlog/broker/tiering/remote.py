@@ -132,7 +132,7 @@ class Remote:
 
 
 class SweepTimer:
-    """Tells when the next sweep for unused objects is due.
+    """A timer that tells when the next sweep for unused objects is due.
 
     Sweeps repeat ever more rarely, because a failed write may still arrive at any later time.
     """

@@ -1,4 +1,7 @@
-"""Tiered storage: describes both tiers for operators, without a request to the store."""
+"""Tiered storage: builds the operators' report of how much of each log is local or remote.
+
+It uses what the broker already knows, and sends no request to the object store.
+"""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ T = TypeVar("T")
 
 
 class DamagedObjectError(ObjectStoreError):
-    """An object is missing, or is not as it was written."""
+    """The error raised when an object in the store is missing, or is not as it was written."""
 
     def __init__(self, store: ObjectStore, path: str, problem: str) -> None:
         super().__init__(

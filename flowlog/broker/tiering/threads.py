@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class StoreThreads:
-    """Runs blocking calls in at most `count` threads.
+    """A pool of at most `count` threads for the object store's blocking calls.
 
     The threads are daemons, because Python joins an executor's when it exits.
     """

@@ -99,7 +99,7 @@ Left = Partitions | Awaitable[Outcomes]
 
 
 class MarkerSender:
-    """Sends markers, then records the transaction as complete.
+    """A sender of each ended transaction's markers, which then records it as complete.
 
     Does not yield to the event loop if every partition can be written at once. `run` finishes
     writes that must wait or were rejected.

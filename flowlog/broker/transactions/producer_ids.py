@@ -11,7 +11,7 @@ from flowlog.errors import KafkaError
 
 
 class ProducerIdSource(Protocol):
-    """Gives ids that no other producer of the cluster ever had."""
+    """The interface of a source of ids that no other producer of the cluster ever had."""
 
     def take(self) -> int | None:
         """The next id, or None while more ids are being fetched."""
@@ -31,7 +31,10 @@ class RefillableIds(ProducerIdSource, Protocol):
 
 
 class NoProducerIdError(Exception):
-    """A decision needs a new producer id and none is available; nothing was changed."""
+    """The error raised when a decision needs a new producer id and none is available.
+
+    Nothing was changed.
+    """
 
 
 def take_id(source: ProducerIdSource) -> int:

@@ -19,7 +19,7 @@ class Number(str):
 
 
 class TooDeepError(ValueError):
-    """The nesting exceeds `DEPTH_MAX`."""
+    """The error raised when JSON is nested deeper than `DEPTH_MAX` levels."""
 
     def __init__(self) -> None:
         super().__init__(f"JSON is nested deeper than the limit of {DEPTH_MAX} levels")

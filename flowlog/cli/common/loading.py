@@ -212,7 +212,10 @@ def _short(filename: str | None) -> str:
 
 
 class _import_path:
-    """Makes the folder's modules importable, as `python -m` does; not undone on exit."""
+    """A context manager that makes a folder's modules importable, as `python -m` does.
+
+    That is not undone on exit.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._folder = str(folder)

@@ -306,7 +306,7 @@ class Options:
 
 
 class Seconds(click.FloatRange):
-    """A number of seconds, or a duration with a unit, such as 500ms or 2m."""
+    """A click type for a number of seconds, or a duration with a unit, such as 500ms or 2m."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         try:

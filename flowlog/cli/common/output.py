@@ -74,7 +74,7 @@ def emit(options: Options, columns: Sequence[Column], rows: Iterable[Row]) -> No
 
 
 class JsonList:
-    """Prints one JSON list, an item a line, as the items come."""
+    """A printer of one JSON list, an item a line, as the items come."""
 
     def __init__(self) -> None:
         self._out = utf8_stdout()

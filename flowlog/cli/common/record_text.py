@@ -237,7 +237,7 @@ def _invalid(reason: str) -> FlowlogError:
 
 
 class RecordPrinter:
-    """Writes records to standard output, line by line."""
+    """A printer that writes records to standard output, line by line."""
 
     def __init__(self, line: Callable[[ReceivedRecord], str], *, safe: bool = False) -> None:
         self._line = line
@@ -256,7 +256,7 @@ class RecordPrinter:
 
 
 class JsonPrinter(RecordPrinter):
-    """Prints records as one JSON list, as they come."""
+    """A printer that writes records as one JSON list, as they come."""
 
     def __init__(self) -> None:
         super().__init__(record_json)
@@ -270,7 +270,7 @@ class JsonPrinter(RecordPrinter):
 
 
 class CsvPrinter(RecordPrinter):
-    """Prints records as CSV: a header, and a column for each field of the JSON form."""
+    """A printer of records as CSV: a header, and a column for each field of the JSON form."""
 
     def __init__(self) -> None:
         super().__init__(self._row)

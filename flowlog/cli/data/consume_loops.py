@@ -94,7 +94,10 @@ class TopicChecks:
 
 
 class Tail:
-    """Prints records until the count is reached or every partition is at its end."""
+    """The printing loop of `flowlog consume`.
+
+    It runs until the count is reached or every partition is at its end.
+    """
 
     def __init__(
         self,

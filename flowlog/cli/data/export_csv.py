@@ -18,7 +18,7 @@ _CELLS_MAX: Final = 20_000
 
 
 class ColumnSpool:
-    """Keeps rows in a file, as columns of text."""
+    """A buffer that keeps an export's rows in a file, as columns of text."""
 
     def __init__(self, file: IO[bytes], first: Sequence[str]) -> None:
         """`first`: columns that exist even without rows."""

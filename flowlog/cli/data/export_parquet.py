@@ -1,4 +1,7 @@
-"""`flowlog export`: an export to Parquet. Its columns have the types that SQL gives them."""
+"""Writes a topic or an app's table to a Parquet file, for `flowlog export`.
+
+The file's columns have the same types as in `flowlog sql`.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,10 @@ _AFTER_VALUES: Final = {"_timestamp": "timestamp", "_closed": "closed", "_partit
 
 
 class _NewColumnError(Exception):
-    """A record needs a column that the file leaves out."""
+    """The error raised when a record needs a column that the file has left out as unused.
+
+    Its arguments are the names of such columns. The file is then started again with them.
+    """
 
 
 def write_topic(

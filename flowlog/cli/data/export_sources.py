@@ -106,7 +106,7 @@ class TopicExport:
 
 
 class TableExport:
-    """Reads the rows of a running app's table for an export."""
+    """The source of a table's export, which reads the rows from a running app."""
 
     own_columns = ()
     count_max = None

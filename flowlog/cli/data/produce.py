@@ -410,7 +410,10 @@ def _one_line() -> Generator[RecordList, None, None]:
 
 
 class _Pace:
-    """Keeps to a rate by waiting, measured from the first record so that errors do not add up."""
+    """A rate limiter for `flowlog produce`, which waits until the next record is due.
+
+    It measures from the first record, so that errors do not add up.
+    """
 
     def __init__(self, rate: float | None, wait: Callable[[float], None]) -> None:
         self._rate = rate

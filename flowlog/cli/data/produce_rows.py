@@ -281,7 +281,10 @@ class CheckedRows:
 
 
 class _Spool:
-    """Keeps checked records in a temporary file. If they do not fit, it keeps none."""
+    """A buffer that keeps checked records in a temporary file.
+
+    If they do not fit, it keeps none.
+    """
 
     def __init__(self) -> None:
         self.is_complete = True

@@ -1,6 +1,7 @@
-"""The fast path of `flowlog produce`: sends a file's records as whole batches, without librdkafka.
+"""Sends a file's records to a topic in whole batches: the fast path of `flowlog produce`.
 
-It also computes how large a batch and a record may be.
+It uses flowlog's own Kafka client and C extension in place of librdkafka. The size limits of a
+batch and of a record are computed here too.
 """
 
 from __future__ import annotations
@@ -52,7 +53,9 @@ def can_write_batches(cluster: Cluster) -> bool:
 
 
 class BatchLoader:
-    """Produces records in whole batches, and counts deliveries and failures as `RecordWriter` does.
+    """A producer that loads the records of a file into one topic, in whole batches.
+
+    It counts deliveries and failures as `RecordWriter` does.
 
     A record that is too large fails alone. Any other failure ends the load with a `ClientError`.
     """

@@ -67,7 +67,7 @@ def encoding_options(command: F) -> F:
 
 
 class RecordDecoder:
-    """Replaces a record's key and value with their JSON."""
+    """A decoder that replaces a record's key and value with their JSON."""
 
     def __init__(
         self, stack: ExitStack, url: str | None, key: Encoding | None, value: Encoding | None

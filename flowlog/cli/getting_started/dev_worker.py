@@ -146,7 +146,10 @@ def _warm_up(app: Any, admin: Admin) -> None:
 
 
 class _Question:
-    """Asks the user at the terminal of `flowlog dev` to agree to a recompute that has risks."""
+    """The prompt that asks the user of `flowlog dev` to agree to a recompute that has risks.
+
+    It is asked at the terminal.
+    """
 
     def __init__(self, link: DevLink, recompute: Recompute) -> None:
         self._link, self._recompute, self._answer = link, recompute, ""

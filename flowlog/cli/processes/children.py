@@ -124,7 +124,10 @@ class ChildLine:
 
 @dataclass(frozen=True, slots=True)
 class ChildExited:
-    """A child exited; `child` distinguishes it from an earlier one of the same name."""
+    """An event for a child that has exited.
+
+    `child` distinguishes it from an earlier one of the same name.
+    """
 
     name: str
     exit_code: int
@@ -133,7 +136,7 @@ class ChildExited:
 
 @dataclass(frozen=True, slots=True)
 class FilesChanged:
-    """Source files were saved."""
+    """An event for source files that were saved."""
 
     paths: tuple[str, ...]
 

@@ -76,7 +76,10 @@ class Watcher:
 
 
 class NamedFiles:
-    """Detects saves of the files that the app depends on. They may be anywhere, so they are polled."""
+    """A watcher that detects saves of the files that the app depends on.
+
+    They may be anywhere, so they are polled.
+    """
 
     def __init__(self) -> None:
         self._stamps: dict[str, tuple[int, int] | None] = {}

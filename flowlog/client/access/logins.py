@@ -52,7 +52,7 @@ class PersonalSecret:
 
 
 class TooManyTriesError(ClientError):
-    """A client has sent too many wrong secrets, and must wait for `wait_s`."""
+    """The error raised when a client has sent too many wrong secrets. It must wait for `wait_s`."""
 
     def __init__(self, noun: str, wait_s: float) -> None:
         self.wait_s = math.ceil(wait_s)

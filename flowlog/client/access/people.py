@@ -51,7 +51,7 @@ class NeededRight:
 
 
 class DeniedError(ClientError):
-    """A person lacks a right."""
+    """The error raised when a person lacks a right."""
 
     def __init__(self, user: str, needed: NeededRight) -> None:
         kind: Any = needed.resource.name.lower()

@@ -17,7 +17,7 @@ Entity = Mapping[str, str | None]
 
 
 class QuotaAdmin(ClusterAdmin):
-    """Lists and changes quotas."""
+    """An admin client that lists and changes quotas."""
 
     def quotas(self) -> list[tuple[Entity, dict[str, float]]]:
         """Every entity that has quotas, with their values."""

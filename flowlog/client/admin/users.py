@@ -15,7 +15,7 @@ VERSIONS: Final = (0, 0)
 
 
 class UserAdmin(ClusterAdmin):
-    """Lists users, and sets and removes their passwords.
+    """An admin client that lists SCRAM users, and sets and removes their passwords.
 
     Kafka takes one change of a user in a request, so each request is about one mechanism.
     """

@@ -32,7 +32,7 @@ _LANE: Final = "calls"
 
 
 class Attempt:
-    """Sends a request once. When it fails, the router has applied the error's remedy."""
+    """One attempt to send a request. When it fails, the router has applied the error's remedy."""
 
     def __init__(
         self,
@@ -100,7 +100,10 @@ class Attempt:
 
 
 class Call:
-    """Sends a request until a broker accepts or refuses it. The request must be safe to repeat."""
+    """A request that is sent again until a broker accepts or refuses it.
+
+    The request must be safe to repeat.
+    """
 
     def __init__(
         self, brokers: Brokers, target: Target, request: Any, versions: Range, check: Check

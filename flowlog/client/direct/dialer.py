@@ -43,7 +43,10 @@ _NEEDED_VERSIONS: Final = {0: 3, 1: 4, 2: 2, METADATA: 4, 9: 7, 10: 1, 11: 2, 28
 
 
 class Dialer:
-    """Opens connections with the user's settings. All links of a client share it."""
+    """A factory of broker connections, which opens them with the user's settings.
+
+    All links of a client share it.
+    """
 
     def __init__(self, settings: ClientSettings, *, timeout_s: float | None = None) -> None:
         """Raises `ConfigError` if the settings for TLS or the login cannot be used."""

@@ -53,7 +53,7 @@ class Fetched(Generic[T]):
 
 
 class Fetcher:
-    """Reads the partitions that are assigned to it.
+    """A consumer without a group, which reads the partitions that are assigned to it.
 
     Used by one thread, except for `wake`. It gives either messages or batches.
 

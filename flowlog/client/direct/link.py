@@ -68,7 +68,10 @@ class Pending:
 
 
 class _OversizedError(Exception):
-    """A response exceeds the limit. So would the next: a broker always sends a whole first batch."""
+    """The error raised when a response exceeds the size limit.
+
+    So would the next: a broker always sends a whole first batch.
+    """
 
 
 class Link:

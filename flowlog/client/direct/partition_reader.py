@@ -17,7 +17,10 @@ log: Final = logging.getLogger("flowlog.client")
 
 
 class DirectPartitionReader:
-    """Reads assigned partitions with flowlog's own client. It waits for as long as a broker is away."""
+    """A reader of assigned partitions that uses flowlog's own client.
+
+    It waits for as long as a broker is away.
+    """
 
     def __init__(
         self, settings: ClientSettings, *, is_strict: bool, committed_only: bool = True

@@ -72,7 +72,7 @@ GiveUp = Callable[[], bool]
 
 
 class DeliveryError(ClientError):
-    """Records cannot be written to `topic`."""
+    """The error raised when records cannot be written to `topic`."""
 
     def __init__(self, topic: str, error: ClientError) -> None:
         super().__init__(

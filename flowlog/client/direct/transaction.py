@@ -1,10 +1,13 @@
-"""Direct Kafka client: the transactional producer, which commits records and a group's offsets atomically.
+"""The transactional producer of flowlog's own Kafka client (the *direct* client).
 
-It speaks version 2 of the protocol (KIP-890) if the cluster has finalized it: brokers add partitions
-by themselves, and each commit gives a new epoch. Otherwise it adds them first, and keeps its epoch.
+It commits records and a group's offsets atomically.
 
-It aborts by initializing again. Unlike an EndTxn of version 1, that also fences its own requests
-that are still under way, which could otherwise land in the next transaction.
+If the cluster has finalized version 2 of the transaction protocol (KIP-890), brokers add partitions
+to the transaction by themselves, and each commit gives the producer a new epoch. With version 1,
+the producer adds each partition before it writes there, and keeps its epoch.
+
+To abort, the producer initializes again. That also fences its own requests that are still under
+way. After an EndTxn of version 1, they could land in the next transaction.
 """
 
 from __future__ import annotations
@@ -30,14 +33,17 @@ from .rows import checking, raise_worst, topic_rows
 
 
 class CommitInDoubtError(ClientError):
-    """The transaction may or may not be committed. Only the group's offsets can tell."""
+    """The error raised when the outcome of a commit is unknown.
+
+    The transaction may or may not be committed. Only the group's offsets can tell.
+    """
 
     def __init__(self, reason: object) -> None:
         super().__init__(f"the outcome of a commit is unknown: {reason}", code=TIMED_OUT)
 
 
 class TransactionalProducer(Producer):
-    """A producer that writes in transactions.
+    """A producer that commits its records and a group's offsets together, in transactions.
 
     Call `initialize` first, and again whenever `is_initialized` is false.
     """

@@ -19,7 +19,7 @@ SHORT_POLL_S: Final = 0.001
 
 
 class RecordPicker:
-    """Reads ranges and single records of partitions.
+    """A reader of chosen ranges and single records of partitions.
 
     It keeps its connections until it is closed. Finish or drop one iterator before the next.
     """

@@ -31,7 +31,10 @@ Severity = Literal["error", "warning"]
 
 
 class Finding(NamedTuple):
-    """A problem. `page` and `name` say where the console shows more."""
+    """A problem that the console's first page lists.
+
+    `page` and `name` say where the console shows more.
+    """
 
     severity: Severity
     text: str

@@ -46,7 +46,7 @@ class Shape(msgspec.Struct, frozen=True):
 
 
 class LineFormat:
-    """Turns the rows of one sink into lines."""
+    """A formatter that turns the rows of one sink into lines."""
 
     def __init__(self, layout: Layout, spelling: Spelling, *, is_table: bool) -> None:
         """Raises ConnectorError if a column cannot be written as JSON."""

@@ -1,18 +1,23 @@
-"""CSV and JSONL sinks: updates the output file and the sink's offsets atomically, so that a crash
-neither loses nor repeats rows. It also detects edits by other programs.
+"""CSV and JSONL sinks: updates the output file and the sink's offsets atomically.
 
-    .NAME.flowlog/lock          held for each look and each change
-    .NAME.flowlog/keys-TOKEN    1. of a table: each line's sort key and length
-    .NAME.flowlog/staged        2. the whole new file, or the bytes to append
-    .NAME.flowlog/state         3. the current version, and the coming one
-    NAME                        4. replaced by the staged file, or appended to
-    .NAME.flowlog/state         5. the new version alone
+So a crash neither loses nor repeats rows. Edits by other programs are detected too.
 
-Step 4 decides: the coming version counts once the staged file has moved, or all its bytes are appended.
-Whoever finds only some of them cuts them off.
+The output file NAME has a hidden folder beside it, whose files are a stored format. A *version*
+describes the output file's content, with the offsets. `.NAME.flowlog/lock` is held while the file
+is inspected or changed. A change writes these files, in this order:
 
-A file that is mounted, or whose owner or group a new file could not have, is overwritten in step 4. The
-state says so first, and whoever finds that copies the staged file again. The folder's files are a stored format.
+    1. .NAME.flowlog/keys-TOKEN    for a table only: each line's sort key and length
+    2. .NAME.flowlog/staged        the whole new file, or the bytes to append
+    3. .NAME.flowlog/state         the current version, and the coming one
+    4. NAME                        replaced by the staged file, or appended to
+    5. .NAME.flowlog/state         the new version alone
+
+Step 4 is the commit: the coming version counts once the staged file has moved, or all its bytes are
+appended. If a crash leaves only some of those bytes, the next writer cuts them off.
+
+A file cannot be replaced if it is mounted, or if a new file could not have its owner or group.
+Step 4 then overwrites it in place. The state file says so first, so that after a crash the staged
+file is copied again.
 """
 
 from __future__ import annotations
@@ -75,7 +80,7 @@ class _Format(msgspec.Struct, frozen=True):
 
 
 class _State(_Format, frozen=True):
-    """The state file: the current version, and the change that is under way."""
+    """The content of the state file: the current version, and the change that is under way."""
 
     current: Version | None = None
     coming: Version | None = None
@@ -84,7 +89,9 @@ class _State(_Format, frozen=True):
 
 
 class Found(NamedTuple):
-    """The state of the file at the sink's path. A file that is missing or empty has no version.
+    """The result of inspecting a sink's output file: its version, and whether others changed it.
+
+    A file that is missing or empty has no version.
 
     is_touched: it has content that no sink has written.
     stamp: it changes with the file.
@@ -96,7 +103,7 @@ class Found(NamedTuple):
 
 
 class StoredFile:
-    """A sink's file with its hidden folder.
+    """A sink's output file, with the hidden folder that holds its lock, offsets and staged bytes.
 
     `settle`, `rewrite` and `append` need the lock. The last two also need a `Found` that is still
     true.

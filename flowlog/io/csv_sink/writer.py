@@ -128,8 +128,9 @@ def _difference(stored: Shape, wanted: Shape) -> str:
 
 
 class FileWriter:
-    """Writes one sink's batches and offsets to a file. It is a `RepairableWriter` and an
-    `AppendingWriter`.
+    """The writer of one sink's batches and offsets to a file.
+
+    It is a `RepairableWriter` and an `AppendingWriter`.
     """
 
     def __init__(

@@ -59,7 +59,7 @@ class Reading:
 
 
 class FileChangedError(Exception):
-    """The file is written to while it is read."""
+    """The error raised when a file is written to while it is read."""
 
 
 class OpenFile:

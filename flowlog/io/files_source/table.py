@@ -23,7 +23,7 @@ _KEPT: Final = (
 
 
 class FileTable:
-    """Compares a table with the rows of its files.
+    """A comparison of a table with the rows of its files, which gives the table's changes.
 
     files: the path and the stamp of each file, by name and in order.
     saved: the names of the files that were saved with other rows.

@@ -93,7 +93,7 @@ def http(
 
 
 class _OpenRequests:
-    """Knows the partitions of which the receiver may still be processing an earlier request.
+    """A record of the partitions whose earlier request the receiver may still be processing.
 
     The receiver answers a repeat of such a request with 409, which then says nothing about the record.
     Source: the IETF draft "The Idempotency-Key HTTP Header Field", section "Error Handling".
@@ -167,7 +167,7 @@ class Http:
 
 
 class _Writer:
-    """Sends one request for each batch."""
+    """The HTTP sink's writer, which sends one request for each batch."""
 
     def __init__(
         self, sink: Http, run: SinkRun, client: HttpClient, requests: _OpenRequests

@@ -32,11 +32,14 @@ _PASSWORD_IN_URL: Final = re.compile(r"://[^:/@]*:(.+)@|password=([^&]+)")
 
 
 class ConflictError(Exception):
-    """The table has changed since it was loaded."""
+    """The error raised when another writer has changed the table since it was loaded."""
 
 
 class Connection:
-    """An open catalog. Use it, and its tables, inside `mapped_errors()`."""
+    """An open connection to an Iceberg catalog.
+
+    Use it, and its tables, inside `mapped_errors()`.
+    """
 
     def __init__(self, name: str, properties: Mapping[str, str]) -> None:
         self._name = name

@@ -36,7 +36,7 @@ def covering_filters(text: str) -> Iterator[str]:
 
 
 class FilterSet:
-    """A source's filters.
+    """An MQTT source's topic filters, and the subscriptions that they need.
 
     subscriptions: the filters without those that another covers.
     identifiers: a subscription identifier for each of those that overlap in part. Another set has

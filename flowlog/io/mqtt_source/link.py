@@ -1,6 +1,7 @@
-"""MQTT source: one connection to the server, driven by the caller's thread, and which errors to retry.
+"""MQTT source: a connection to the server, and the rules for which of its errors are retried.
 
-It never reconnects by itself: a paused worker would take the session back from its successor.
+The caller's thread drives the connection. It never reconnects by itself, because a worker that was
+paused would then take the MQTT session back from the worker that has replaced it.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ def error_of(what: str, reason: ReasonCode) -> Exception:
 class MqttLink:
     """One connection to an MQTT server.
 
-    With `is_clean`, it replaces the client's session by one that ends with the connection.
+    With `is_clean`, the client's stored session is replaced by one that ends with the connection.
 
     has_identifiers: the server says which subscription has brought a message.
     is_taken_over: the server says that it has given the session to another connection.

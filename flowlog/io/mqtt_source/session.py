@@ -125,7 +125,7 @@ def _warnings(link: MqttLink, filters: FilterSet, former: Sequence[str]) -> Iter
 
 
 class Session:
-    """Reads the source's persistent session.
+    """The source's persistent session at the MQTT server, from which it reads messages.
 
     A lost connection raises ConnectionError. The server then sends again what is not acknowledged.
     """

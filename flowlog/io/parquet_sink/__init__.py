@@ -184,7 +184,10 @@ class _ParquetSink:
 
 @dataclass(frozen=True, slots=True)
 class _ParquetDraft:
-    """One sink's `Draft`. Publishing it publishes the draft of the whole folder."""
+    """One sink's `Draft`: its staged files, hidden until they are published.
+
+    Publishing it publishes the draft of the whole folder.
+    """
 
     files: FolderDraft
     columns: ColumnOptions

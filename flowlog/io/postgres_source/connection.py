@@ -85,7 +85,10 @@ def ask_owner(statements: Sequence[str]) -> str:
 
 
 class Command:
-    """A command that takes long, or starts a COPY. psycopg has no calls for replication."""
+    """A running PostgreSQL command that takes long or starts a COPY, sent through libpq itself.
+
+    psycopg has no calls for replication.
+    """
 
     def __init__(self, connection: Connection, text: str) -> None:
         self._libpq = connection.pgconn

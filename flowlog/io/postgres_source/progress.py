@@ -16,7 +16,7 @@ _XID_COUNT: Final = 1 << 32
 
 
 class PublicationState(msgspec.Struct, frozen=True):
-    """The catalog's rows for a publication.
+    """The state of a publication, as read from its rows in PostgreSQL's catalog.
 
     version: the transaction that last altered the publication's own row.
     harmless: the settings in that row that do not affect which changes are sent.

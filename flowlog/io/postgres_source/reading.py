@@ -60,7 +60,7 @@ def read_type(source: PostgresSource) -> DataType:
 
 
 class _Reader:
-    """Leads one run through the setup, the snapshot and the changes.
+    """The reader for one run of the source, which does the setup, the snapshot and the changes.
 
     Long commands get connections of their own, so that the first is always free for checks.
     """

@@ -46,7 +46,7 @@ WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped
 
 
 class _ExactInterval(IntervalLoader):
-    """Loads an interval, and refuses months and years, whose length varies."""
+    """A psycopg loader for intervals that refuses months and years, whose length varies."""
 
     def load(self, data: Buffer) -> timedelta:
         if b"mon" in (text := bytes(data)) or b"year" in text:
@@ -55,7 +55,7 @@ class _ExactInterval(IntervalLoader):
 
 
 class RecordMaker:
-    """Decodes the rows of one table."""
+    """A decoder that turns the rows of one table into records."""
 
     def __init__(self, connection: Connection, table: Table, source: PostgresSource) -> None:
         fields = {field.name: field.type for field in describe(source.value_type).fields}

@@ -23,7 +23,10 @@ Problems = dict[str, str]
 
 
 class DamagedFileError(ConnectorError):
-    """No option and no other class would make the rest of this file readable."""
+    """The error raised when a source's file is damaged.
+
+    No option and no other class would make the rest of this file readable.
+    """
 
 
 @contextmanager

@@ -51,7 +51,10 @@ def in_stored_form(record: DataType, members: dict[str, Any]) -> Any:
 
 
 class _OwnPosition(io.RawIOBase):
-    """Reads an open file from its start, whatever other readers of it do."""
+    """A reader with its own position in an open file.
+
+    It reads from the start, whatever other readers of the file do.
+    """
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file

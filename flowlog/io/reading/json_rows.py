@@ -120,7 +120,7 @@ def _on_one_line(item: str) -> bytes:
 
 
 class _ArrayScanner:
-    """Finds the items of a JSON array in chunks of text, without holding the whole array."""
+    """A scanner that finds a JSON array's items in chunks of text, without holding it whole."""
 
     def __init__(self, chunks: Iterator[str], name: str, max_bytes: int) -> None:
         self._chunks = chunks

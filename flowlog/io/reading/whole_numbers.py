@@ -48,7 +48,7 @@ def whole_number_decoder(serde: Serde[Any]) -> Callable[[bytes], Any]:
 
 
 class _Rewriter:
-    """Rewrites `12.0` to `12` in JSON, wherever the type has an `int`."""
+    """A rewriter that turns `12.0` into `12` in JSON, wherever the type has an `int`."""
 
     def __init__(self, root: DataType) -> None:
         self._records = {part.name: part for part in root.walk() if part.kind == "record"}

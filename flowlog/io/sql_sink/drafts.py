@@ -51,7 +51,10 @@ def open_draft(
 
 @dataclass(frozen=True, slots=True)
 class SqlDraft:
-    """One sink's `Draft`. Publishing it also publishes the other drafts of its database."""
+    """One sink's `Draft`: its writes, hidden in an open transaction until they are published.
+
+    Publishing it also publishes the other drafts of its database.
+    """
 
     url: DatabaseUrl
     target: Target

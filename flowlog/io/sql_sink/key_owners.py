@@ -22,7 +22,7 @@ log: Final = logging.getLogger("flowlog.io")
 
 
 class StoredOwners:
-    """Stores which spelling of a key owns its row.
+    """The record in the database of which spelling of a key owns its row.
 
     Its methods run within the connection's transaction.
     """

@@ -69,7 +69,7 @@ def _tls(url: DatabaseUrl) -> ssl.SSLContext | None:
 
 
 class MySqlSession(_Connection):
-    """A connection with fixed settings.
+    """A connection to MySQL or MariaDB with fixed session settings.
 
     The server has no settings or named locks that end with a transaction, so this ends them.
     """

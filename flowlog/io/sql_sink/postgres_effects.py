@@ -55,7 +55,7 @@ _HIDING: Final = (
 
 
 class WriteEffects:
-    """Checks that the statements of one write had their effect.
+    """A check that the statements of one write had their effect.
 
     Make it before the write. In each check, a statement was given `count` changes, and the server
     has counted `reported` rows for it.

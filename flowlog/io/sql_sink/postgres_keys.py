@@ -32,7 +32,7 @@ WHERE indrelid = to_regclass(%s) AND indisunique AND indpred IS NULL
 
 
 class LooseKeys:
-    """Checks the keys that PostgreSQL compares loosely.
+    """A check of the keys that PostgreSQL compares loosely, as with `citext`.
 
     It runs no statement for a table that compares its keys exactly.
     """

@@ -34,7 +34,7 @@ class PostponedEntry(NamedTuple):
 
 
 class StoredPostponed:
-    """Reads and changes one sink's postponed rows.
+    """One sink's rows in `flowlog_postponed`, with the methods that read and change them.
 
     Its methods run within the connection's transaction.
     """

@@ -18,7 +18,7 @@ from .target_rows import count_rows
 
 
 class RowCounter:
-    """Keeps the stored count of a table's rows up to date.
+    """A counter that keeps the stored count of a table's rows up to date.
 
     Its methods run within the connection's transaction. See `SinkRun.counts_rows`.
     """

@@ -1,4 +1,4 @@
-"""SQL sink: finds out which of a table's earlier rows the new results no longer have.
+"""SQL sink: tracks and deletes the rows of an earlier run that the new run does not write again.
 
 When a draft begins to replace a table's rows, all of them are *stale*. A row that the sink writes again
 is no longer stale, and keeps its id and its other columns. The rest are deleted at the draft's end.
@@ -27,7 +27,10 @@ _DELETES_PER_WRITE: Final = 10_000
 
 
 class StaleRows(ABC):
-    """The stale rows of one table. Call its methods within a step of the draft's transaction."""
+    """The base class for tracking a table's stale rows: earlier ones that are not written again.
+
+    Call its methods within a step of the draft's transaction.
+    """
 
     def __init__(self, connection: sa.Connection, dialect: Dialect, target: Target) -> None:
         self._connection = connection
@@ -62,7 +65,7 @@ class StaleRows(ABC):
 
 
 class StaleKeys(StaleRows):
-    """The stale rows of a sink that upserts, by their keys."""
+    """A tracker of stale rows for a sink that upserts, which identifies rows by their keys."""
 
     def __init__(self, connection: sa.Connection, dialect: Dialect, target: Target) -> None:
         super().__init__(connection, dialect, target)
@@ -110,7 +113,10 @@ class StaleKeys(StaleRows):
 
 
 class StaleAppends(StaleRows):
-    """The stale rows of a sink that appends. A row stays if a new one has all the same values."""
+    """A tracker of stale rows for a sink that appends.
+
+    A row stays if a new one has all the same values.
+    """
 
     def __init__(
         self, connection: sa.Connection, dialect: Dialect, target: Target, id_names: Sequence[str]

@@ -79,11 +79,11 @@ class Position(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class FileMovedError(Exception):
-    """A file was renamed, removed or truncated since the scan that found it."""
+    """The error raised when a file was renamed, removed or truncated since a scan found it."""
 
 
 class UnreadableLogError(Exception):
-    """A file cannot be read. Its `problem` says why."""
+    """The error raised when a log file cannot be read. Its `problem` says why."""
 
 
 class ContentEnd(NamedTuple):

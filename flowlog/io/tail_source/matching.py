@@ -18,7 +18,7 @@ DISTINCT_BYTES: Final = 2**14
 
 
 class FileMatcher:
-    """Matches positions with the files of one scan.
+    """A matcher of stored read positions with the files of one scan.
 
     `free` has the files that can be read and have no position, by path.
     """

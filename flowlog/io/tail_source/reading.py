@@ -41,7 +41,7 @@ class Following:
 
 
 class Follower:
-    """Follows the logs of a pattern, for one run of the source."""
+    """The reader that follows the logs of a pattern, for one run of the source."""
 
     def __init__(self, following: Following, run: SourceRun) -> None:
         self._following = following

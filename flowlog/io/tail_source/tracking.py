@@ -35,7 +35,7 @@ _HINT: Final = (
 
 
 class LogTracker:
-    """Tracks which file each position is in.
+    """A tracker of which file each read position is in.
 
     `positions` and `files` are by the position's name. A position may have no file.
     """

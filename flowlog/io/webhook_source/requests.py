@@ -47,7 +47,7 @@ _HEADERS: Final = {
 
 
 class _RefusedError(Exception):
-    """A request is refused with this status and message."""
+    """The error that refuses a webhook request, with an HTTP status and a message."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(shortened(message, _ERROR_CHARACTERS))

@@ -74,7 +74,7 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The columns of a sink.
+    """The columns of a sink, with the function that converts a row to their tuple.
 
     tuple_of: a row's values, in the order of the columns. A row that deletes its key has None in the
         columns of the value. It raises `BadRowError`.

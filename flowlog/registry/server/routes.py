@@ -70,7 +70,7 @@ class _Submitted(msgspec.Struct, rename="camel"):
 
 @dataclass(frozen=True)
 class _Call:
-    """One request, with a method that answers it for each route."""
+    """One HTTP request to the registry, with a method that answers it for each route."""
 
     store: Store
     query: QueryParams
@@ -372,7 +372,10 @@ _PATTERNS: Final = {re.compile(f"/{path.replace('*', '([^/]+)')}/?"): path for p
 
 
 class RegistryApp:
-    """The ASGI app. It matches the raw path, because a subject may hold an encoded slash."""
+    """The ASGI app that serves the schema registry's REST API.
+
+    It matches the raw path, because a subject may hold an encoded slash.
+    """
 
     def __init__(self, store: Store, *, may_change: bool = True) -> None:
         self._store = store

@@ -40,7 +40,10 @@ _CONTAINERS: Final = {"array": list, "map": dict, "record": dict, "error": dict}
 
 
 class Parsed:
-    """An Avro schema. `schema` is fastavro's form, with the types of its references in place."""
+    """A parsed Avro schema.
+
+    `schema` is fastavro's form, with the types of its references in place.
+    """
 
     def __init__(self, source: Resolved, tags: Tags | None = None) -> None:
         self.named: dict[str, Any] = {}

@@ -48,7 +48,10 @@ _MAP_MARK: Final = "flowlog_map_entry"
 
 
 class Parsed:
-    """A .proto file. `file` is its descriptor, in a pool of its own."""
+    """A parsed Protobuf schema, which is one .proto file.
+
+    `file` is its descriptor, in a pool of its own.
+    """
 
     def __init__(self, source: Resolved) -> None:
         self._source = source

@@ -19,7 +19,7 @@ def proto_text(file: Any, pool: Any) -> str:
 
 
 class _Printer:
-    """Writes the lines of one .proto file."""
+    """A printer that writes a file descriptor as the lines of one .proto file."""
 
     def __init__(self, file: Any, pool: Any) -> None:
         self._file = file

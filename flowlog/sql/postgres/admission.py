@@ -44,7 +44,10 @@ CurrentLogin = Callable[[], ClientSettings]
 
 
 class ClientAdmission:
-    """Takes each new client through TLS and the login. It is thread-safe."""
+    """The server's entrance, which takes each new client through TLS and the login.
+
+    It is thread-safe.
+    """
 
     def __init__(self, settings: ClientSettings, *, is_loopback: bool) -> None:
         """Raises `ConfigError`."""

@@ -145,7 +145,7 @@ def _result(
 
 
 class _RowWriter:
-    """Chooses PostgreSQL's type for each column of a result, and encodes the rows."""
+    """An encoder of a result's rows, which chooses PostgreSQL's type for each column."""
 
     def __init__(
         self,

@@ -21,7 +21,7 @@ _ERROR_MAX: Final = 2000  # characters
 
 
 class MessageFields:
-    """Reads the fields of a client's message in order. Each method raises `PgError`."""
+    """A reader of the fields of a client's message, in order. Each method raises `PgError`."""
 
     def __init__(self, body: bytes) -> None:
         self.size_bytes = len(body)

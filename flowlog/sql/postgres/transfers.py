@@ -27,7 +27,10 @@ _OPTIONS: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class CopyOut:
-    """A COPY to the client. `form` is binary, csv or text."""
+    """A parsed COPY TO STDOUT statement, which encodes its rows for the client.
+
+    `form` is binary, csv or text.
+    """
 
     query: str
     form: str
@@ -75,7 +78,10 @@ def _text_cell(cell: bytes | None) -> bytes:
 
 
 class CopyWriter:
-    """Sends the rows of a COPY. ADBC and connectorx expect the start in the first row's message."""
+    """A sender of the rows of a COPY.
+
+    ADBC and connectorx expect the start in the first row's message.
+    """
 
     def __init__(self, copy: CopyOut, columns: Sequence[PgColumn]) -> None:
         self._copy, self._pending = copy, copy.start(columns)

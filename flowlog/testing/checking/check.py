@@ -81,7 +81,7 @@ _UNFIXED: Final = (
 
 
 class _Comparison:
-    """Compares runs with an undisturbed one, which it makes at once."""
+    """A comparison of runs with an undisturbed one, which it makes at once."""
 
     def __init__(self, runs: Runs) -> None:
         self.unfixed: set[str] = set()

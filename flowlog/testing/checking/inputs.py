@@ -26,7 +26,7 @@ V = TypeVar("V")
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """A record for a topic."""
+    """An input of `check`: a record to send to a topic."""
 
     topic: Topic[Any, Any]
     row: OutRow
@@ -35,13 +35,16 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Advance:
-    """A step of the wall clock."""
+    """An input of `check`: a step by which the wall clock advances."""
 
     duration_ms: int
 
 
 class Inputs:
-    """Collects the records for `check`. Its methods take the same arguments as those of `app.test()`."""
+    """A collector of the records and clock steps for `check`.
+
+    Its methods take the same arguments as those of `app.test()`.
+    """
 
     def __init__(self, topology: Topology) -> None:
         self._topology = topology

@@ -32,7 +32,7 @@ _FAILED_STEP: Final = f"{PREFIX}step"
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A key of a topic or table.
+    """A place at which two runs are compared: one key of a topic or table.
 
     kind: "records" are all those of a topic, in any order; "latest" is its last record.
     """
@@ -58,7 +58,10 @@ class Place:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Value:
-    """A record or row. Different bytes may be equal: a set has no order."""
+    """A record or row that a run has left, for comparison with those of another run.
+
+    Different bytes may be equal: a set has no order.
+    """
 
     encoded: bytes | None
     serde: Serde[Any]

@@ -46,7 +46,7 @@ class _StillClock(VirtualClock):
 
 
 class _TestedApp:
-    """Wraps the app under test, to run it with the time rules of a test and several partitions."""
+    """A wrapper that runs the app under test with a test's time rules and several partitions."""
 
     def __init__(self, app: RunnableApp, partitions: int | None, fakes: Fakes | None) -> None:
         self._app = app
@@ -64,7 +64,7 @@ class _TestedApp:
 
 
 class Runs:
-    """Runs one app on one input, any number of times."""
+    """A runner of one app on one input, any number of times."""
 
     def __init__(
         self,

@@ -198,7 +198,10 @@ def _check_missed_changes(probe: _SourceProbe) -> None:
 
 
 class _SourceProbe:
-    """Reads a source without a worker. It starts the source for each read, and commits each chunk."""
+    """A test harness that reads a source without a worker.
+
+    It starts the source for each read, and commits each chunk.
+    """
 
     def __init__(
         self,
@@ -271,7 +274,7 @@ class _SourceProbe:
 
 
 class _SinkProbe:
-    """Writes to a sink without a worker.
+    """A test harness that writes to a sink without a worker.
 
     It opens the sink anew for each write, so that only what the target has stored counts.
     """

@@ -28,7 +28,10 @@ WRITES: Final = "writes"
 
 
 class Trap:
-    """Freezes this process at a write, once for each `arm`. `tell` sends a word to the parent."""
+    """A trap that freezes this process at a connector's write, once for each `arm`.
+
+    `tell` sends a word to the parent.
+    """
 
     def __init__(self) -> None:
         self.tell: Callable[[str], object] = print

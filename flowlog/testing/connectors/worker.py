@@ -33,7 +33,10 @@ _STACKS_S: Final = 5.0
 
 
 class WorkerProcess:
-    """Controls a worker's process from the parent. `heard` counts the words that the child has sent."""
+    """The parent's handle on a worker's process.
+
+    `heard` counts the words that the child has sent.
+    """
 
     def __init__(self, app_file: Path, bootstrap: str, state_dir: Path, *, http: bool) -> None:
         self.heard = Counter[str]()

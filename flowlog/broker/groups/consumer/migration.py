@@ -1,7 +1,8 @@
-"""Converts a running group from the classic protocol to KIP-848 (upgrade), and back (downgrade).
+"""Switches a running consumer group between the classic protocol and that of KIP-848.
 
-After an upgrade its members keep their assignments and the classic protocol: `classic_members`
-serves them. A group is downgraded when only such members are left.
+An *upgrade* goes to KIP-848, when the first member with that protocol joins. The earlier members
+keep their assignments and go on speaking the classic protocol; `classic_members` serves them.
+A *downgrade* goes back, when only classic members are left.
 Source: `convertToConsumerGroup` and `ConsumerGroup.fromClassicGroup` in apache/kafka.
 
 A *draft* is a group's next state while it is being decided, with the records that produce it.

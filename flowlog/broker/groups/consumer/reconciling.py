@@ -27,7 +27,7 @@ Reported: TypeAlias = Mapping[UUID, Set[int]]
 
 
 class Goal(NamedTuple):
-    """The target that a member reconciles towards.
+    """The target assignment that a member reconciles towards, with the facts that limit it.
 
     `subscribed` are the topics that it consumes now: others are revoked at once, even before the
     target changes. `is_owned` says whether another member holds a partition.

@@ -82,7 +82,7 @@ class ClassicMetadata(NamedTuple):
 
 
 class MemberMetadata(NamedTuple):
-    """The metadata that a member reported."""
+    """The identity, subscription and settings that a consumer group's member reported."""
 
     instance_id: str | None = None
     rack_id: str | None = None

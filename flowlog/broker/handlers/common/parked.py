@@ -122,7 +122,10 @@ class ParkedFetch(Parked[R]):
 
 
 class ParkedWaiter:
-    """Waits for one parked request after the other. They share a timer, because few time out."""
+    """A waiter for one parked request after the other, which calls back when each is due.
+
+    The requests share a timer, because few time out.
+    """
 
     __slots__ = ("_callback", "_loop", "_parked", "_timer", "_timer_s")
 

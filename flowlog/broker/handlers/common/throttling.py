@@ -167,7 +167,7 @@ def pass_on_throttle(header: RequestHeader, answer: bytes, context: RequestConte
 
 
 class _Meter:
-    """Times the work for one request, without its waits.
+    """A stopwatch for the work on one request, which leaves out its waits.
 
     Long requests are read and written in a thread. So times are first added to the client's
     `unrecorded_s`, and go to the shared accounts only when a handler ends.

@@ -24,7 +24,7 @@ class AcquireMode(enum.IntEnum):
 
 
 class Acknowledgement(NamedTuple):
-    """Acknowledges the records from `first_offset` to `last_offset`, both inclusive.
+    """A member's acknowledgement of the records from `first_offset` to `last_offset`, inclusive.
 
     `types` has either one entry for all records or one per record.
     """

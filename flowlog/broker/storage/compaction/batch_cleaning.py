@@ -46,7 +46,7 @@ class AbortedData:
 
 
 class BatchCleaner:
-    """Cleans the batches of a log in one pass, in offset order."""
+    """A cleaner that compacts the batches of a log in one pass, in offset order."""
 
     def __init__(self, job: CleaningJob, offsets: OffsetMap, aborted: AbortedData) -> None:
         self._job = job

@@ -114,7 +114,10 @@ def plan_cleaning(
 
 @dataclass(frozen=True, slots=True)
 class SegmentFacts:
-    """A sealed segment. Timestamps are the records' largest, or the file's where they have none."""
+    """The offsets, size and timestamps of a sealed segment, for planning its compaction.
+
+    Timestamps are the records' largest, or the file's where they have none.
+    """
 
     base_offset: int
     next_offset: int

@@ -28,7 +28,7 @@ LONGEST_SLEEP_S: Final = 1.0
 
 
 class ParentGoneError(Exception):
-    """The broker process is gone."""
+    """The error raised when the broker's process is gone."""
 
 
 class Pacer:

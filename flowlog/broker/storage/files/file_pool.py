@@ -19,7 +19,7 @@ OPEN_FILES_DEFAULT: Final = 512
 
 
 class FilePool:
-    """Holds at most `max_open` descriptors, give or take those that are pinned."""
+    """A pool of open files: at most `max_open`, give or take those that are pinned."""
 
     def __init__(self, files: FileSystem, *, max_open: int = OPEN_FILES_DEFAULT) -> None:
         assert max_open > 0, max_open
@@ -87,7 +87,7 @@ class FilePool:
 
 
 class PooledFile:
-    """One path, opened on demand."""
+    """A file in a `FilePool`, which is opened on demand."""
 
     __slots__ = ("_is_closing", "_pool", "descriptor", "path", "pins", "prepare", "was_used")
 

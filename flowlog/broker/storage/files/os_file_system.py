@@ -76,7 +76,10 @@ def _sync(fd: int, plain_sync: Callable[[int], None]) -> None:
 
 
 class OsFile:
-    """One descriptor. Positions are explicit, so threads may share it for reading and syncing."""
+    """An open file of the operating system, held by one descriptor.
+
+    Positions are explicit, so threads may share it for reading and syncing.
+    """
 
     __slots__ = ("_fd",)
 

@@ -30,7 +30,7 @@ LINES_MAX: Final = 10_000_000
 
 
 class CorruptCheckpointError(FlowlogError):
-    """A checkpoint file is incomplete or malformed."""
+    """The error raised when a checkpoint file is incomplete or malformed."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="CORRUPT_CHECKPOINT")

@@ -43,7 +43,10 @@ PARTITION_SUFFIXES: Final = (*SEGMENT_SUFFIXES, PRODUCER_SNAPSHOT)
 
 
 class PartitionCheck:
-    """Checks one folder; used once. `log_end_offset` is known when `findings` is exhausted."""
+    """A check of all files in one partition's folder; used once.
+
+    `log_end_offset` is known when `findings` is exhausted.
+    """
 
     def __init__(self, files: ReadableFiles, directory: str, context: PartitionContext) -> None:
         self._files = files

@@ -77,7 +77,7 @@ def context_of(
 
 
 class DirectoryCheck:
-    """Checks one data directory; used once."""
+    """A check of one data directory for damage; used once."""
 
     def __init__(
         self,

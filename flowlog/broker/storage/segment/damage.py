@@ -10,7 +10,9 @@ from flowlog.records.batch import CorruptBatchError
 
 
 class DamagedRange(NamedTuple):
-    """Bytes `[position, end)` of a log file and the offsets that were in them; ends are exclusive.
+    """A damaged part of a log file: bytes `[position, end)`, and the offsets that were in them.
+
+    Ends are exclusive.
 
     The byte range is empty if the file ends before those offsets.
     """
@@ -28,7 +30,10 @@ class DamagedRange(NamedTuple):
 
 
 class DamagedOffsetsError(CorruptBatchError):
-    """A read hit a damaged range; offsets before and after it are readable."""
+    """The error raised when a read hits a damaged range.
+
+    Offsets before and after it are readable.
+    """
 
     def __init__(self, damage: DamagedRange) -> None:
         super().__init__(
@@ -38,7 +43,10 @@ class DamagedOffsetsError(CorruptBatchError):
 
 
 class DamagedLogError(StorageError):
-    """Stored records are missing or damaged; only this log goes offline."""
+    """The error raised when a log's stored records are missing or damaged.
+
+    Only this log goes offline.
+    """
 
     def __init__(self, directory: str, reason: object) -> None:
         super().__init__(errno.EIO, f"{directory}: {reason}")

@@ -29,7 +29,7 @@ RELATIVE_OFFSET_MAX: Final = 2**31 - 1
 
 
 class CorruptIndexError(FlowlogError):
-    """An index file is corrupt; the segment has to be scanned."""
+    """The error raised when an index file is corrupt. The segment has to be scanned."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="CORRUPT_INDEX")

@@ -121,7 +121,9 @@ AHEAD_BYTES: Final = 8 * 1024 * 1024
 
 @dataclass(slots=True)
 class RangeCheck:
-    """Verifies a byte range. Created and finished on the loop; `run` touches only the file.
+    """A job that verifies the batches in a byte range of a segment.
+
+    It is created and finished on the loop; `run` touches only the file.
 
     The file's size and end offset are captured at creation. If the file is truncated or replaced
     meanwhile, nothing is marked as checked.

@@ -40,7 +40,10 @@ class Next(NamedTuple):
 
 
 class NextBatch:
-    """Searches `[0, end)` of a file for batches with offsets in `[next_offset, bound_offset)`."""
+    """A search for the next valid batch after a corrupt one.
+
+    It looks in `[0, end)` of a file for batches with offsets in `[next_offset, bound_offset)`.
+    """
 
     def __init__(self, file: Readable, end: int, *, next_offset: int, bound_offset: int) -> None:
         self._file = file

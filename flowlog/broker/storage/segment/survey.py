@@ -34,7 +34,10 @@ class ScanStart(NamedTuple):
 
 
 class ScannedEpochs:
-    """Notes leader epochs batch by batch, over one segment after the other."""
+    """A collector that puts the leader epochs of scanned batches into a log's epoch cache.
+
+    It goes batch by batch, over one segment after the other.
+    """
 
     def __init__(self, cache: LeaderEpochCache) -> None:
         self._cache = cache
@@ -54,7 +57,7 @@ class ScannedEpochs:
 
 
 class SegmentScan:
-    """Scans a segment's batches in order; used once.
+    """A scan of a segment's batches in order, to find the valid ones and the damage; used once.
 
     A batch is accepted once the next batch, or the segment's end, is consistent with it.
     """

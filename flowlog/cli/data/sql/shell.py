@@ -47,7 +47,10 @@ _BEFORE_SOURCE: Final = re.compile(r'(?i)\b(?:from|join|describe|summarize)\s+([
 
 
 class Shell:
-    """Prompts for statements and runs them. An error or Ctrl-C ends only the statement."""
+    """The interactive SQL shell, which prompts for statements and runs them.
+
+    An error or Ctrl-C ends only the statement.
+    """
 
     def __init__(self, session: Session, printer: Printer) -> None:
         self._session, self._printer = session, printer

@@ -82,7 +82,10 @@ def _unique(names: Sequence[str]) -> list[str]:
 
 
 class TableWriter(Writer):
-    """Writes a table. The widths are those of the first rows, and grow with later ones."""
+    """A writer of results as a text table.
+
+    The widths are those of the first rows, and grow with later ones.
+    """
 
     def _begin(self, names: list[str], result: Result) -> None:
         self._is_number = [bool(_NUMBER.fullmatch(kind)) for kind in result.types]
@@ -130,7 +133,7 @@ def _width(text: str) -> int:
 
 
 class CsvWriter(Writer):
-    """Writes CSV. Nested values are JSON."""
+    """A writer of results as CSV. Nested values are JSON."""
 
     cells = "flat"
 
@@ -148,7 +151,7 @@ class CsvWriter(Writer):
 
 
 class JsonLinesWriter(Writer):
-    """Writes each row as a JSON object on a line of its own."""
+    """A writer of results as JSON Lines: each row is an object on a line of its own."""
 
     cells = "json"
 
@@ -177,7 +180,7 @@ def _printable_json(text: str) -> str:
 
 
 class JsonWriter(JsonLinesWriter):
-    """Writes all rows as one JSON list."""
+    """A writer of all rows as one JSON list."""
 
     def _add(self, batch: Any) -> None:
         start = ",\n  " if self.row_count else "[\n  "
@@ -188,7 +191,7 @@ class JsonWriter(JsonLinesWriter):
 
 
 class ParquetWriter(Writer):
-    """Writes one result as a Parquet file."""
+    """A writer of one result as a Parquet file."""
 
     cells = "typed"
 

@@ -122,7 +122,10 @@ _FULL_S: Final = 0.01
 
 
 class ProduceLoad:
-    """Produces at full speed or at a rate; latency is from the call to the acknowledgement."""
+    """The produce benchmark, which writes records at full speed or at a rate.
+
+    Latency is from the call to the acknowledgement.
+    """
 
     def __init__(
         self,

@@ -14,8 +14,9 @@ PERCENTILES: Final = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99, "p999_ms": 
 
 
 class Latencies:
-    """Latencies in bounded memory. Average and maximum are exact; percentiles come from every
-    n-th record.
+    """The statistics of measured latencies, kept in bounded memory.
+
+    Average and maximum are exact; percentiles come from every n-th record.
     """
 
     def __init__(self, expected_count: int, *, samples_max: int = SAMPLES_MAX) -> None:

@@ -64,7 +64,7 @@ def sections(
 
 
 class LinesPrinter:
-    """Prints each row as a line of JSON, with its file and kind."""
+    """A printer of each row as a line of JSON, with its file and kind."""
 
     def section(self, section: Section) -> None:
         """Print the rows as they are read; read errors propagate."""
@@ -79,7 +79,7 @@ class LinesPrinter:
 
 
 class JsonPrinter(LinesPrinter):
-    """Prints the rows as one JSON list, as they come."""
+    """A printer of the rows as one JSON list, as they come."""
 
     def __init__(self) -> None:
         self._list = JsonList()
@@ -92,7 +92,10 @@ class JsonPrinter(LinesPrinter):
 
 
 class TablePrinter(LinesPrinter):
-    """Prints each file's name and a table. Records are lines below their batch."""
+    """A printer of each file's name, and of its rows as a table.
+
+    Records are lines below their batch.
+    """
 
     def __init__(self, form: str, style: Style) -> None:
         self._form = form
@@ -133,7 +136,10 @@ class TablePrinter(LinesPrinter):
 
 
 class CsvPrinter(LinesPrinter):
-    """Prints rows as CSV. A row with other fields begins a new table, after a blank line."""
+    """A printer of the rows as CSV.
+
+    A row with other fields begins a new table, after a blank line.
+    """
 
     def __init__(self, *, with_records: bool) -> None:
         self._with_records = with_records

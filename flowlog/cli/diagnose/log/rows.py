@@ -89,7 +89,10 @@ PROPERTIES: Final = (Column("key"), Column("value"))
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """One file's content. Rows are read lazily, so iterating them may raise."""
+    """One file's content as columns and rows, for a dump.
+
+    Rows are read lazily, so iterating them may raise.
+    """
 
     path: str
     kind: str

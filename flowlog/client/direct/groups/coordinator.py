@@ -17,7 +17,7 @@ from flowlog.client.polling import TopicPart
 
 
 class Coordinator:
-    """Sends requests to one group's coordinator, and waits. Its methods raise `ClientError`."""
+    """A blocking client of one group's coordinator. Its methods raise `ClientError`."""
 
     def __init__(self, brokers: Brokers, group: str, pump: Callable[[float], object]) -> None:
         """`pump`: waits up to so many seconds in `Brokers.pump`. It may raise to end a call."""

@@ -106,7 +106,7 @@ Change = Assign | Revoke | Lost
 
 
 class _ClosingError(Exception):
-    """Ends the thread from wherever it waits."""
+    """The exception that ends a closing member's thread, from wherever it waits."""
 
 
 class Member:

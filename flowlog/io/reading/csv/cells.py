@@ -36,7 +36,10 @@ def parse(lines: list[str], separator: str, skips_spaces: bool) -> Iterator[CsvR
 
 @dataclass(slots=True)
 class RowParser:
-    """Splits lines into rows. `line` is the number of the next line."""
+    """A parser that splits the lines of a CSV file into rows.
+
+    `line` is the number of the next line.
+    """
 
     separator: str
     skips_spaces: bool

@@ -10,7 +10,7 @@ from flowlog.schema.text_reading import Conventions
 
 
 class CsvError(FlowlogError):
-    """The file cannot be read without a guess, or lacks a column."""
+    """The error raised when a CSV file cannot be read without a guess, or lacks a column."""
 
     def __init__(self, message: str, *, hint: str = "") -> None:
         super().__init__(message, code="INVALID_CSV", hint=hint)

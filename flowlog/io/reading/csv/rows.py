@@ -47,7 +47,7 @@ _GUARDED: Final = re.compile(r"'\s*[-=+@]")
 
 
 class CsvColumn(NamedTuple):
-    """A column that is read.
+    """The rule by which one CSV column becomes a field of the JSON objects.
 
     kind: a `DataType.column_kind`, or "number", which keeps the digits as they are.
     if_empty: the JSON of an empty cell; None leaves out the field.
@@ -168,7 +168,7 @@ class CsvConverter:
 
 
 class _CellWriter:
-    """Writes the cells of one column as members of JSON objects."""
+    """A writer of one column's cells as members of JSON objects."""
 
     def __init__(self, table: CsvTable, column: CsvColumn, is_first: bool) -> None:
         self.column = column

@@ -1,4 +1,6 @@
-"""A column of CSV cells, with the few operations that inference and conversion need on all of them.
+"""CSV reader: holds one column's cells as text, and matches or rewrites all of them at once.
+
+Type inference and the conversion to JSON use these operations.
 
 `TextColumn` is plain Python. `text_columns_arrow` has a faster subclass, which gives the same results.
 Neither knows what a cell means.
@@ -32,7 +34,7 @@ class Part(NamedTuple):
 
 
 class TextColumn:
-    """The cells of one column of a block.
+    """The text cells of one column of a block, with operations on all of them.
 
     Its patterns match whole cells, and mean the same in Python and in RE2.
     """

@@ -81,7 +81,7 @@ class Statement(Protocol):
 
 
 class Expressions:
-    """Translates the expressions of one scope. The methods raise `PgError`."""
+    """A translator of the expressions of one scope. The methods raise `PgError`."""
 
     def __init__(self, statement: Statement, scope: Scope) -> None:
         self._statement, self._scope = statement, scope

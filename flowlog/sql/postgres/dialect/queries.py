@@ -25,14 +25,17 @@ TableName = tuple[str | None, str]
 
 
 class Table(NamedTuple):
-    """A topic or table. In the SQL of its columns, `ALIAS.` stands for the table's alias."""
+    """A topic or table as the translator sees it: its SQL and its columns.
+
+    In the SQL of its columns, `ALIAS.` stands for the table's alias.
+    """
 
     sql: str
     columns: tuple[NamedValue, ...]
 
 
 class Translator:
-    """Translates the queries of one statement. The methods raise `PgError`."""
+    """A translator of the queries of one statement. The methods raise `PgError`."""
 
     def __init__(
         self, find_table: Callable[[TableName], Table], parameters: Mapping[int, Value | None]

@@ -58,7 +58,7 @@ def unsupported(what: str, hint: str = "") -> PgError:
 
 
 class UnsupportedTypesError(PgError):
-    """A function or a cast is not supported for these types.
+    """The error raised when a function or a cast is not supported for the given types.
 
     They may be inferred from only some of a topic's records, so reading more may help.
     """
