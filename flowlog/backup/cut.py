@@ -75,7 +75,10 @@ class Cut:
 
 
 class CutTaker:
-    """Takes the cuts of one backup, and pauses the brokers' compaction for it. For one thread."""
+    """The part of one backup that finds its consistent points.
+
+    Takes the cuts of one backup, and pauses the brokers' compaction for it. For one thread.
+    """
 
     def __init__(self, wire: WireClient) -> None:
         self._wire = wire

@@ -26,7 +26,7 @@ _REMEDY: Final = (
 
 
 class ExpiryCheck:
-    """Collects what retention will delete from a restore, for one warning.
+    """A check that collects what retention will delete from a restore, for one warning.
 
     It assumes that the broker is started with the old cluster's settings.
     """

@@ -67,7 +67,7 @@ class RestorePrefix(Remote):
 
 
 class Offloader:
-    """Moves the segments of one restored partition to the new prefix."""
+    """An uploader that moves the segments of one restored partition to the new prefix."""
 
     def __init__(self, partition: Partition, prefix: RestorePrefix) -> None:
         self._log, self._prefix = partition.log, prefix

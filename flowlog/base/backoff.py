@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class Backoff(NamedTuple):
-    """Pauses that double from `first` up to `longest`, in the caller's unit of time."""
+    """A schedule of pauses that double from `first` up to `longest`, in the caller's time unit."""
 
     first: float
     longest: float

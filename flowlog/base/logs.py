@@ -156,7 +156,10 @@ def _is_ours(record: logging.LogRecord) -> bool:
 
 
 class LineFormatter(logging.Formatter):
-    """Keeps flowlog's messages on one line; indents continuation lines, such as tracebacks."""
+    """A log formatter that keeps flowlog's messages on one line.
+
+    It indents continuation lines, such as tracebacks.
+    """
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         if _is_ours(record):

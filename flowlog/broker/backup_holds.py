@@ -17,7 +17,7 @@ WRITES: Final = frozenset({0, 8, 22, 24, 25, 26, 28, 78, 79})
 
 
 class BackupHolds:
-    """Tracks which backups have suspended writes, compaction or remote retention, by backup id."""
+    """The record of which backups have suspended writes, compaction or remote retention, by id."""
 
     def __init__(self) -> None:
         self.run_id = uuid4()

@@ -39,7 +39,10 @@ class Accepted(Protocol):
 
 
 class Listener:
-    """Accepts connections within the quota, from `open` to `close`, on the event loop's thread."""
+    """A listening socket that accepts connections within the quota.
+
+    It does so from `open` to `close`, on the event loop's thread.
+    """
 
     def __init__(
         self,

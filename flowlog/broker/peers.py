@@ -363,7 +363,10 @@ async def is_gone(address: Address) -> bool:
 
 
 class Peers:
-    """Connections by address; each purpose has its own, so that none waits for another."""
+    """This node's connections to the other nodes, by address.
+
+    Each purpose has its own, so that none waits for another.
+    """
 
     def __init__(self, client_id: str, dialer: Dialer = PLAIN_DIALER) -> None:
         self._client_id = client_id

@@ -220,7 +220,10 @@ class ProduceGroup:
 
 
 class SmallProduces:
-    """Groups the small Produce requests of one event loop pass by partition; shared by all connections."""
+    """A collector that groups the small Produce requests of one event loop pass by partition.
+
+    All connections share it.
+    """
 
     def __init__(self, spawn: Spawn) -> None:
         self._spawn = spawn

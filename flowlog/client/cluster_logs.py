@@ -21,7 +21,10 @@ _SMALL_FETCHES: Final = {"max.partition.fetch.bytes": "32768", "fetch.wait.max.m
 
 
 class ClusterLogs(LogAccess):
-    """Looks up offsets and opens partition readers on a real cluster, for reads of offset ranges."""
+    """Access to a real cluster's logs, for reads of offset ranges.
+
+    It looks up offsets and opens partition readers.
+    """
 
     def __init__(
         self, cluster: Cluster, transport: str | None = None, *, committed_only: bool = True

@@ -21,7 +21,7 @@ class Polled:
 
 
 class PartitionReader(Protocol):
-    """Reads the committed records of some partitions, outside of any group."""
+    """The interface of a reader of some partitions' committed records, outside of any group."""
 
     def assign(self, offsets: Mapping[TopicPart, int]) -> None:
         """Read only these partitions, from these offsets."""

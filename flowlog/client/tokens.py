@@ -85,7 +85,7 @@ class TokenCommand:
 
 
 class KeptToken:
-    """Caches a callback's token until half of its lifetime is over, or a broker refuses it."""
+    """A cache that keeps a callback's token for half its lifetime, or until a broker refuses it."""
 
     def __init__(self, callback: Callback, config: str | None) -> None:
         self._callback, self._config = callback, config

@@ -74,7 +74,7 @@ STATE_TOPIC: Final = "__transaction_state"
 
 
 class TransactionAdmin:
-    """Sends transaction admin requests to a cluster; its calls raise `ClientError`."""
+    """An admin client for a cluster's transactions; its calls raise `ClientError`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

@@ -44,7 +44,7 @@ SPAN_S: Final = 7.0
 
 
 class Activities:
-    """Reads what the workers of apps report, and keeps it briefly for other pages.
+    """A reader of what the workers of apps report, which keeps it briefly for other pages.
 
     Thread-safe. Its methods raise `ClientError` if the cluster does not respond.
     """

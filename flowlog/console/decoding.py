@@ -39,7 +39,10 @@ def unescaped(text: str) -> str:
 
 
 class DeclaredFormats:
-    """Looks up and caches the formats that apps declare for a topic's keys and values. Thread-safe."""
+    """A cached lookup of the formats that apps declare for a topic's keys and values.
+
+    Thread-safe.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._lock = cluster, threading.Lock()
@@ -65,7 +68,7 @@ class DeclaredFormats:
 
 
 class Decoder:
-    """Turns records into documents for a page, and searches in them.
+    """A decoder that turns records into documents for a page, and searches in them.
 
     Text stays text, so that the browser rounds no number in it.
     """

@@ -34,7 +34,7 @@ TREND_POINTS: Final = 40
 
 
 class Sampler:
-    """Takes samples of the cluster in a thread, and keeps their history.
+    """A poller that takes samples of the cluster in a thread, and keeps their history.
 
     Thread-safe. A sample is never changed once it is handed out.
     """

@@ -245,7 +245,10 @@ def run(bootstrap: str, queries: Queries, *, seconds: float | None, speed: float
 
 
 class Viewer:
-    """Runs the demo: publishes the flights, collects the app's results, and checks them at the end."""
+    """The demo's main loop.
+
+    It publishes the flights, collects the app's results, and checks them at the end.
+    """
 
     def __init__(
         self, replay: Replay, writer: RecordWriter, closed: ClosedRecords, queries: Queries

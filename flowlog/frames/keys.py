@@ -23,7 +23,7 @@ from .value_arrays import text_array
 
 
 class KeyLayout:
-    """Finds the type of the column `_key`, and converts keys to it.
+    """The layout of the column `_key`: it finds the column's type, and converts keys to it.
 
     Its methods take a `large_binary` array. Only `fast_array` is thread-safe.
     """

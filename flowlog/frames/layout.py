@@ -61,7 +61,7 @@ class ValueColumn:
 
 
 class Layout:
-    """Maps each field of the values, whether declared or seen in the data, to an Arrow column."""
+    """A map from each field of the values, declared or seen in the data, to an Arrow column."""
 
     def __init__(
         self,

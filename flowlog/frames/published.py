@@ -45,7 +45,7 @@ class SourceTypes:
 
 
 class PublishedTypes:
-    """Reads the type logs of all apps once, when it is first asked."""
+    """The types that apps have published, read from all their type logs once, on first use."""
 
     def __init__(self, cluster: Cluster, known: KnownTopics | None = None) -> None:
         self._cluster, self._known = cluster, known

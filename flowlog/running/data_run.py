@@ -53,7 +53,7 @@ class Consent:
 
 
 class DataRun:
-    """Keeps a data folder's results in step with the app's code and files, during one run.
+    """One run on a data folder, which keeps its results in step with the app's code and files.
 
     recomputed: why it has recomputed the results; "" if it has not.
     lacks_late_rows: rows have come late, and the recompute that would count them needs consent.

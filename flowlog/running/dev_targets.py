@@ -44,7 +44,7 @@ REMEMBER_S: Final = 10.0
 
 
 class DevTargets:
-    """Hides one worker's half-computed results from its sinks' targets and from queries.
+    """A guard that hides one worker's half-computed results from sinks' targets and queries.
 
     Making one may ask the user whether to replace an earlier run's rows.
     """

@@ -52,7 +52,7 @@ _NEW_TARGET: Final = (
 
 
 class EarlierRows:
-    """Plans whether to replace the rows that earlier runs left in the targets of an app's sinks.
+    """A planner of whether to replace the rows that earlier runs left in the sinks' targets.
 
     Call one of the `plan` methods first.
 

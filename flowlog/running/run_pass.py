@@ -21,7 +21,7 @@ from .run_watch import RunWatch
 
 
 class RunPass:
-    """Runs one worker of a batch run until its sinks have staged all results.
+    """One pass of a batch run, which runs a worker until its sinks have staged all results.
 
     `following` watches for changed input files; only a run with `--data` has it.
     """

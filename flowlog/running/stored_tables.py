@@ -81,7 +81,7 @@ _WINDOWS: Final[Mapping[str, Callable[..., kinds.WindowKind]]] = {
 
 
 class StoredTables:
-    """Serves the stored tables of each app's live version over local HTTP.
+    """A local HTTP server for the stored tables of each app's live version.
 
     `stack` stops their servers and closes their stores.
 

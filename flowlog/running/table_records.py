@@ -130,7 +130,7 @@ def read_records(folder: DataFolder) -> list[AppRecord]:
 
 
 class TableRecorder:
-    """Keeps a folder's table descriptions and shown rows up to date for one worker.
+    """A recorder that keeps a folder's table descriptions and shown rows up to date for one worker.
 
     Give it each store that the worker opens.
     """

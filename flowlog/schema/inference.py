@@ -122,7 +122,10 @@ class Doubt(NamedTuple):
 
 
 class TypeFinder:
-    """Finds the type of the values in one place, such as a column, from those added so far."""
+    """A finder of the type of the values in one place, such as a column.
+
+    It goes by the values added so far.
+    """
 
     def __init__(
         self,

@@ -162,7 +162,9 @@ class DescribedSource(Protocol):
 
 
 class Expansion:
-    """Tracks the enclosing records while a schema is converted to a `DataType`, to limit recursion.
+    """A tracker of the enclosing records while a schema is converted to a `DataType`.
+
+    It limits recursion.
 
     A description is a tree, so records that refer to each other would expand exponentially. After
     `EXPANDED_MAX` records, those that were described before are "json".

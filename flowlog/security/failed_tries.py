@@ -16,7 +16,7 @@ CLIENTS_MAX: Final = 10_000
 
 
 class FailedTries:
-    """Counts each client's wrong secrets, and says how long one with too many must wait.
+    """The count of each client's wrong secrets, which says how long one with too many must wait.
 
     Only different ones count, so a program that repeats an old one locks nobody out.
     """

@@ -69,7 +69,10 @@ class Resource:
 
 
 class ClientTokens:
-    """Gets tokens with a client's id and secret, or from a file that another program renews."""
+    """A source of OAuth tokens.
+
+    It gets them with a client's id and secret, or from a file that another program renews.
+    """
 
     def __init__(self, endpoint: Resource, *, client_id: str, secret: str, scope: str) -> None:
         if not endpoint.is_file and not (client_id and secret):

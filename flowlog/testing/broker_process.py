@@ -26,7 +26,7 @@ _READY = re.compile(r"^ready\b.*?\bon (\S+?:\d+)")
 
 
 class BrokerProcess:
-    """Runs `flowlog broker` on loopback: start, stop, kill, restart on the same data.
+    """A `flowlog broker` process on loopback, to start, stop, kill and restart on the same data.
 
     The port is chosen free at the first start and kept, so that clients find the broker again.
     """

@@ -102,7 +102,7 @@ class _Slot:
 
 
 class WorkerSimulation:
-    """Runs an app's workers on a cluster in memory, with faults that a seed chooses.
+    """A simulation of an app's workers on a cluster in memory, with faults that a seed chooses.
 
     Write input, call `disturb` and `settle`, and read the results from `cluster`.
     """

@@ -30,7 +30,7 @@ _INDENT: Final = "    "
 
 
 class Source:
-    """Collects and compiles generated Python source, with the globals that it needs."""
+    """A buffer that collects and compiles generated Python source, with the globals it needs."""
 
     def __init__(self, **known: Any) -> None:
         self._lines: list[str] = []

@@ -26,7 +26,9 @@ GROWTH_MAX: Final = 32
 
 
 class FrameReader:
-    """Splits a byte stream into frames, returned as views and copied only when necessary.
+    """A reader that splits a byte stream into frames.
+
+    They are returned as views, and copied only when necessary.
 
     A frame that lies whole inside the bytes of one `feed` is a view of them. One that spans several
     is gathered in a buffer that grows with what has arrived; each byte is copied a few times at
@@ -169,7 +171,10 @@ def read_request_header(frame: Buffer) -> tuple[RequestHeader, int]:
 
 
 class HeaderReader:
-    """Reads the request headers of one connection, which mostly differ in the correlation id alone."""
+    """A reader of one connection's request headers.
+
+    They mostly differ in the correlation id alone.
+    """
 
     __slots__ = ("_api", "_body_start", "_client_id", "_rest")
 

@@ -50,7 +50,7 @@ def sized_bytes(data: bytes) -> bytes:
 
 
 class FieldReader:
-    """Reads fields in order from one record's key or value; never beyond its end.
+    """A reader of the fields of one record's key or value, in order and never beyond its end.
 
     Every method raises `ValueError` when the bytes end too early.
     """

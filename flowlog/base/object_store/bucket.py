@@ -71,7 +71,7 @@ class _NoCredentialsError(ObjectStoreError):
 
 
 class BucketStore:
-    """Reads and writes files as the objects under one prefix of an S3 bucket (an `ObjectStore`)."""
+    """An `ObjectStore` whose files are the objects under one prefix of an S3 bucket."""
 
     def __init__(
         self, bucket: str, prefix: str, settings: Mapping[str, str], *, fails_fast: bool

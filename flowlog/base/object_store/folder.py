@@ -29,7 +29,7 @@ _ABANDONED_S: Final = 3600.0
 
 
 class FolderStore:
-    """Reads and writes the files of a local folder, through the same interface as S3 (`ObjectStore`).
+    """An `ObjectStore` whose files are those of a local folder.
 
     The lock is the operating system's, so it ends with its process. `create` needs hard links.
     """

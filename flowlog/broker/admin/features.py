@@ -80,7 +80,10 @@ def _refused(update: FeatureUpdate, reason: str) -> KafkaError:
 
 
 class FeatureAdmin:
-    """Changes features through the controller, all of a request or none."""
+    """The broker's service that changes features through the controller.
+
+    It applies all of a request or none.
+    """
 
     def __init__(
         self, controller: Controller, upgrade_quorum: Callable[[], Awaitable[None]] | None = None

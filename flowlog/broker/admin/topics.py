@@ -353,7 +353,10 @@ def new_partition(
 
 
 class TopicAdmin:
-    """Creates, grows and deletes topics; returns when every partition has a leader."""
+    """The broker's service that creates, grows and deletes topics.
+
+    It returns when every partition has a leader.
+    """
 
     def __init__(self, controller: Controller, config: BrokerConfig) -> None:
         self._controller = controller

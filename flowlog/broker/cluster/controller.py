@@ -14,7 +14,9 @@ from flowlog.errors import KafkaError
 
 
 class ClusterController(Controller):
-    """Writes metadata changes through the quorum, and only while this node is the active controller.
+    """The metadata writer in a cluster, which writes changes through the quorum.
+
+    It does so only while this node is the active controller.
 
     `ImageFollower` applies the committed records, here as on every other node.
     """

@@ -24,7 +24,10 @@ SEEN_S: Final = 5.0
 
 
 class ClusterTopics(TopicAdmin):
-    """Creates topics through the active controller; client requests are forwarded earlier."""
+    """A client through which this broker creates topics at the active controller.
+
+    Clients' requests are forwarded earlier.
+    """
 
     def __init__(self, cluster: Cluster, config: BrokerConfig) -> None:
         super().__init__(cluster.controller, config)
@@ -99,7 +102,7 @@ def _outcome(row: Any) -> CreatedTopic | KafkaError:
 
 
 class ClusterProducerIds(ProducerIds):
-    """Allocates producer ids from blocks that the active controller hands out."""
+    """A source of producer ids, from blocks that the active controller hands out."""
 
     def __init__(self, cluster: Cluster, clock: Clock) -> None:
         super().__init__(cluster.controller, cluster.quorum.node_id, clock)

@@ -20,7 +20,7 @@ from flowlog.records.batch import RecordBatchView
 
 
 class ImageFollower:
-    """Applies the quorum's committed records to the metadata image.
+    """The part of a node that applies the quorum's committed records to the metadata image.
 
     Notifies the controller's listeners of every change, as on a standalone broker.
     """

@@ -48,7 +48,10 @@ Proposals = dict[Key, tuple[Partition, frozenset[int]]]
 
 
 class IsrKeeper:
-    """Proposes the ISR changes of the partitions that this broker leads, while `run` runs."""
+    """The task that proposes changes of the in-sync replicas for the partitions this broker leads.
+
+    It works while `run` runs.
+    """
 
     def __init__(
         self,

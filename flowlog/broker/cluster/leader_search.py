@@ -41,7 +41,7 @@ Headless = list[tuple[TopicImage, PartitionImage]]
 
 
 class LeaderSearch:
-    """Finds a leader for each partition whose replicas have all crashed.
+    """The controller's search for a leader of each partition whose replicas have all crashed.
 
     `elect_leaders` is called every so often while this node is the active controller.
     """

@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 
 
 class Membership:
-    """Keeps this broker registered with the controller, and sends its heartbeats.
+    """The task that keeps this broker registered with the controller, and sends its heartbeats.
 
     Runs from `run` until cancelled; for a controlled shutdown, call `leave` first.
     """

@@ -47,7 +47,7 @@ R = TypeVar("R")
 
 
 class ClusterShareStates:
-    """Routes each operation on share group state to its coordinator's broker (a `SharePersister`).
+    """A `SharePersister` that routes each operation to the broker of its coordinator.
 
     Retries while a state's coordinator moves. Each share partition has one operation in flight at a
     time, so nothing overtakes a retry.
@@ -118,7 +118,7 @@ class ClusterShareStates:
 
 
 class CoordinatorLookup:
-    """Finds the coordinator of a share partition's state in the metadata."""
+    """A lookup that finds the coordinator of a share partition's state in the metadata."""
 
     def __init__(self, cluster: Cluster, local: ShareStateCoordinator) -> None:
         self._cluster = cluster

@@ -37,7 +37,7 @@ Outcomes = Mapping[TopicPartition, ErrorCode]
 
 
 class ClusterMarkers:
-    """Sends each transaction marker to its partition's leader, local or remote (a `MarkerPort`)."""
+    """A `MarkerPort` that sends each marker to its partition's leader, local or remote."""
 
     def __init__(self, cluster: Cluster, local: MarkerPort) -> None:
         self._cluster = cluster
@@ -109,7 +109,9 @@ class ClusterMarkers:
 
 
 class ClusterGate:
-    """Asks a transaction's coordinator, local or remote, whether partitions are in the transaction.
+    """A client that asks a transaction's coordinator whether partitions are in the transaction.
+
+    The coordinator may be local or remote.
 
     It implements `TransactionGate`.
     """

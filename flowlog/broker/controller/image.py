@@ -162,7 +162,10 @@ DELETED_NAMES_MAX: Final = 2000
 
 
 class MetadataImage:
-    """Brokers, topics, partitions and settings as of the log's records below `offset`."""
+    """The cluster's metadata in memory: its brokers, topics, partitions and settings.
+
+    It reflects the log's records below `offset`.
+    """
 
     def __init__(self) -> None:
         self.offset = 0

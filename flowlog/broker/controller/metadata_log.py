@@ -64,7 +64,10 @@ class UnknownOutcomeError(StorageError):
 
 
 class PartitionMetadataLog:
-    """Stores and loads metadata records in partition 0 of `__cluster_metadata`, which is kept for ever."""
+    """A standalone broker's metadata log, which stores and loads metadata records.
+
+    It is partition 0 of `__cluster_metadata`, which is kept for ever.
+    """
 
     def __init__(
         self,

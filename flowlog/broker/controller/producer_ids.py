@@ -16,7 +16,7 @@ BLOCK_SIZE: Final = 1000
 
 
 class ProducerIds:
-    """Allocates ids that no other producer of the cluster ever had."""
+    """An allocator of producer ids that no other producer of the cluster ever had."""
 
     def __init__(self, controller: Controller, node_id: int, clock: Clock) -> None:
         self._clock = clock

@@ -44,7 +44,10 @@ class FieldType(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Since:
-    """Marks a field that exists from this version of the record on; before it has its default."""
+    """An annotation for a field that exists from this version of the record on.
+
+    In earlier versions it has its default.
+    """
 
     version: int
 
@@ -138,7 +141,7 @@ def struct(make: Callable[..., Any], *parts: FieldType) -> FieldType:
 
 
 class RecordCodec:
-    """Encodes and decodes one type of record, of any version up to `newest`."""
+    """The encoder and decoder of one type of record, of any version up to `newest`."""
 
     def __init__(self, record_id: int, record: type[Any], *, newest: int, written: int) -> None:
         """`written` is the version in use; a record goes higher when a field in it needs that."""

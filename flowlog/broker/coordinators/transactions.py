@@ -51,7 +51,7 @@ def transaction_version(image: MetadataImage) -> Callable[[], int]:
 
 
 class BrokerMarkers:
-    """Writes transaction markers to the partitions that this broker leads (a `MarkerPort`).
+    """A `MarkerPort` that writes transaction markers to the partitions that this broker leads.
 
     Markers for `__consumer_offsets` go through the group coordinator, which handles them like any
     other record.

@@ -37,7 +37,9 @@ Duty = Callable[[], Awaitable[None]]
 
 
 class Housekeeping:
-    """Runs each task at its own interval; a task that fails is logged and retried.
+    """The scheduler of the broker's periodic tasks, which runs each at its own interval.
+
+    A task that fails is logged and retried.
 
     A log that is damaged or being deleted does not hold up the other logs.
     """

@@ -53,7 +53,7 @@ class _Candidate:
 
 
 class LogCleaner:
-    """Compacts the logs of one broker, one at a time, dirtiest first."""
+    """The task that compacts the logs of one broker, one at a time, dirtiest first."""
 
     def __init__(self, node: Node, clock: Clock) -> None:
         config = node.config

@@ -33,7 +33,7 @@ Answers = dict[Position, tuple[Unread, int]]
 
 
 class GroupLags:
-    """Measures the lag of the groups that this broker coordinates.
+    """A collector that measures the lag of the groups that this broker coordinates.
 
     A group has a lag in each topic for which it has committed an offset.
     """

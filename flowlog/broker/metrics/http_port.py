@@ -36,7 +36,7 @@ SEND_WAIT_S: Final = 30.0
 
 
 class HttpPort:
-    """Owns the HTTP port's socket, and runs the child process that serves it.
+    """The broker's HTTP port: its socket, and the child process that serves it.
 
     The socket listens from construction on. The other methods are called on the broker's event
     loop.

@@ -70,7 +70,7 @@ def _committed_line(offset: int) -> bytes:
 
 
 class StateFile:
-    """Reads and writes the files `quorum-state` and `committed-offset` in a folder."""
+    """The reader and writer of the files `quorum-state` and `committed-offset` in a folder."""
 
     def __init__(self, files: FileSystem, directory: str) -> None:
         self._files = files

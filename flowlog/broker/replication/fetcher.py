@@ -97,7 +97,10 @@ class _Session:
 
 
 class ReplicaFetcher:
-    """Copies records from the leaders into this broker's follower replicas, while `run` runs."""
+    """The task that copies records from the leaders into this broker's follower replicas.
+
+    It works while `run` runs.
+    """
 
     def __init__(
         self,

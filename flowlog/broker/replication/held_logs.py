@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 
 class HeldLogs:
-    """Checks the held logs of dropped replicas against their leaders, while `run` runs."""
+    """The task that checks dropped replicas' held logs against their leaders, while `run` runs."""
 
     def __init__(
         self,

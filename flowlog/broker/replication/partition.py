@@ -43,7 +43,7 @@ class Watcher(Protocol):
 
 
 class FetchWaiter:
-    """Counts the bytes that arrive on the partitions it watches and wakes its owner in time.
+    """A waiter that counts the bytes arriving on a fetch's partitions, and wakes its owner in time.
 
     It wakes when `min_bytes` more have become readable, or at once when a partition is gone.
     """

@@ -95,7 +95,7 @@ class SigningKeys:
 
 
 class TokenCheck:
-    """Verifies a bearer token's signature and claims against one listener's settings."""
+    """A check of a bearer token's signature and claims against one listener's settings."""
 
     def __init__(self, listener: ListenerSettings, clock: Clock) -> None:
         """Raises ConfigError."""

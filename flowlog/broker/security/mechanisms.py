@@ -78,7 +78,7 @@ class StoredUsers(Protocol):
 
 
 class ScramUsers:
-    """Looks up the credentials of one SCRAM mechanism, and invents a decoy for an unknown user.
+    """A lookup of one SCRAM mechanism's credentials, which invents a decoy for an unknown user.
 
     Clients take a refusal as final, so a node whose metadata is not current must not refuse a user
     that it has not heard of yet.

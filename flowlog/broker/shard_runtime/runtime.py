@@ -143,7 +143,10 @@ class ShardState(enum.Enum):
 
 
 class ShardRuntime(Generic[M]):
-    """Runs one shard's state machine, of type `M`, with its log and the writes that wait to be committed."""
+    """The runner of one shard's state machine, of type `M`.
+
+    It has the shard's log, and the writes that wait to be committed.
+    """
 
     def __init__(
         self,

@@ -34,7 +34,7 @@ READ_FIRST_S: Final = 0.2
 
 
 class DeadlineTimer:
-    """Sleeps until the earliest deadline, and wakes for an earlier one."""
+    """A timer that sleeps until the earliest deadline, and wakes for an earlier one."""
 
     def __init__(self, clock: Clock, next_deadline_ms: Callable[[], int | None]) -> None:
         """Args:

@@ -73,7 +73,10 @@ class _Snapshot:
 
 
 class ShareFetch:
-    """Serves one ShareFetch request: waits for records, then acquires them for the member."""
+    """One ShareFetch request in progress.
+
+    It waits for records, then acquires them for the member.
+    """
 
     def __init__(
         self, service: SharePartitions, session: ShareSession, wanted: WantedRecords

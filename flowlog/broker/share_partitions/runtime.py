@@ -165,7 +165,7 @@ class _Write:
 
 
 class SharePartitionRuntime:
-    """Serves one share partition: reads its records, and saves its delivery state.
+    """The I/O side of one share partition, which reads its records and saves its delivery state.
 
     Times are monotonic milliseconds.
     """

@@ -26,7 +26,9 @@ logger = logging.getLogger(__name__)
 
 
 class FolderStamp:
-    """Detects a copied data folder, by a file's change time (the *stamp*) in the metadata log's folder.
+    """A detector of copied data folders.
+
+    It goes by a file's change time (the *stamp*) in the metadata log's folder.
 
     A folder without a stamp is trusted.
     """

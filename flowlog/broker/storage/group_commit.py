@@ -30,7 +30,10 @@ _Waiting = deque[tuple[int, asyncio.Future[None]]]
 
 
 class GroupCommit:
-    """Flushes a broker's logs in threads, with one fsync for many waiters. Runs on one event loop."""
+    """A scheduler that flushes a broker's logs in threads, with one fsync for many waiters.
+
+    It runs on one event loop.
+    """
 
     def __init__(self) -> None:
         self._rounds: dict[PartitionLog, _Waiting] = {}

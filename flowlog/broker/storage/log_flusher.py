@@ -110,7 +110,7 @@ class Flushed(NamedTuple):
 
 
 class LogFlusher:
-    """Flushes one log, according to `flush.messages` and `flush.ms` or on request.
+    """The part of a log that flushes it, by `flush.messages` and `flush.ms` or on request.
 
     Invariant: every batch below `recovery_point` survives a loss of power, with the names of its
     files, the indexes of sealed segments and the leader epochs up to there.

@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 
 
 class LogPlaces:
-    """Records which data directory has each log; `lost` holds the logs that were not found."""
+    """The record of which data directory has each log; `lost` holds those that were not found."""
 
     def __init__(self, files: FileSystem, directory: str, *, starts_anew: bool) -> None:
         """`directory` holds the metadata log. With `starts_anew`, nothing counts as missing.

@@ -61,7 +61,9 @@ logger = logging.getLogger(__name__)
 
 
 class LogReader:
-    """Finds records between the log's start and end, and verifies them before returning them.
+    """The part of a log that finds records between its start and end.
+
+    It verifies them before returning them.
 
     It changes only derived state: indexes, known damage and verified ranges.
     """

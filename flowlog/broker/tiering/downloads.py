@@ -40,7 +40,7 @@ T = TypeVar("T")
 
 
 class Downloads:
-    """Downloads and caches the indexes and chunks of remote segments.
+    """The downloader and cache of the indexes and chunks of remote segments.
 
     A quarter of `cache_bytes` is for indexes. The coroutines raise ObjectStoreError.
     """

@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 
 
 class HeadWriter:
-    """Changes a partition's head on behalf of its leader, for one leader epoch.
+    """A writer that changes a partition's head on behalf of its leader, for one leader epoch.
 
     Only one call may run at a time. The methods raise ObjectStoreError or KafkaError.
     """

@@ -69,7 +69,7 @@ class Pending:
 
 
 class RemoteReader:
-    """Reads the remote records of all logs, by offset and by time. Each broker has one."""
+    """The reader of all logs' remote records, by offset and by time. Each broker has one."""
 
     def __init__(self, downloads: Downloads) -> None:
         self.downloads = downloads

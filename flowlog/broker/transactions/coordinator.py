@@ -60,7 +60,7 @@ R = TypeVar("R")
 
 
 class TransactionCoordinator(Coordinator[TransactionShard]):
-    """Coordinates the transactional ids assigned to this broker."""
+    """The coordinator of the transactional ids assigned to this broker."""
 
     def __init__(
         self,

@@ -53,7 +53,7 @@ logger = logging.getLogger(__name__)
 
 
 class RefillingIds:
-    """Wraps a `RefillableIds` with background refills, because timers need ids too."""
+    """A wrapper that refills a `RefillableIds` in the background, because timers need ids too."""
 
     def __init__(self, ids: RefillableIds) -> None:
         self._ids = ids

@@ -144,7 +144,7 @@ def _only_app(cluster: Cluster) -> str:
 
 
 class Readings:
-    """Polls an app's counters and lag, and computes rates from the last few of these readings.
+    """The last few readings of an app's counters and lag, which it polls and computes rates from.
 
     `document` is the latest, as `-o json` prints it.
     """

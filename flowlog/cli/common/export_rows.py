@@ -54,7 +54,10 @@ _any: Final = msgspec.json.Decoder(Raw).decode
 
 
 class RecordRows:
-    """Makes rows of a topic's messages, and counts the keys and values that it cannot decode."""
+    """A converter of a topic's messages to rows.
+
+    It counts the keys and values that it cannot decode.
+    """
 
     def __init__(
         self, formats: Formats, key: Format, value: Format, types: SourceTypes, sample: list[Any]

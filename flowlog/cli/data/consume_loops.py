@@ -28,7 +28,10 @@ CHECK_INTERVAL_S: Final = 5.0
 
 
 class TopicChecks:
-    """Notices what the consumer does not report: deleted, recreated, grown and offline topics."""
+    """A check for deleted, recreated, grown and offline topics.
+
+    The consumer does not report them.
+    """
 
     def __init__(
         self, cluster: Cluster, topics: Collection[str], *, group: str | None, follows_growth: bool

@@ -29,7 +29,10 @@ _SAMPLE_RECORDS: Final = 1000
 
 
 class TopicExport:
-    """Reads a topic for an export: the committed records that the options select, merged by timestamp."""
+    """The source of a topic's export.
+
+    It reads the committed records that the options select, merged by timestamp.
+    """
 
     def __init__(self, topic: str, given: Mapping[str, Any], stack: ExitStack) -> None:
         self._cluster = cluster = options.current().cluster()

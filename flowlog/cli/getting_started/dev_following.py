@@ -20,7 +20,7 @@ POLL_S: Final = 0.25
 
 
 class DevFollowing:
-    """Watches a worker's files, and asks `flowlog dev` for a reload when they need one.
+    """A watcher of a worker's files, which asks `flowlog dev` for a reload when they need one.
 
     Give the worker its `backlog`, and run the worker within `beside`.
     """

@@ -58,7 +58,9 @@ class TerminalKeyboard:
 
 
 class Reloader:
-    """Starts and stops the candidate, the follower and the worker, and answers their requests.
+    """The part of `flowlog dev` that carries out reloads.
+
+    Starts and stops the candidate, the follower and the worker, and answers their requests.
 
     Only the thread that reads the events calls it.
     """

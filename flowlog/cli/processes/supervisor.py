@@ -52,7 +52,10 @@ class _Slot:
 
 
 class Supervisor:
-    """Starts the children and restarts failed ones; stops on request or when the policy gives up."""
+    """The supervisor of `--processes`, which starts the children and restarts failed ones.
+
+    It stops on request or when the policy gives up.
+    """
 
     def __init__(
         self,

@@ -106,7 +106,10 @@ def login_advice(error: ConfigError, profile: str) -> str:
 
 
 class BrokerRoutes(Collector):
-    """Serves the broker's metrics and health, and passes other requests to the console and the registry."""
+    """The routes of a broker's HTTP port, which serve its metrics and health.
+
+    They pass other requests to the console and the registry.
+    """
 
     def __init__(self, broker: socket.socket) -> None:
         self._broker = broker

@@ -60,7 +60,9 @@ class TooManyTriesError(ClientError):
 
 
 class ClusterLogins:
-    """Logs people in to the cluster, and keeps a `Person` for each secret that was used lately.
+    """A service that logs people in to the cluster.
+
+    It keeps a `Person` for each secret that was used lately.
 
     It is thread-safe.
     """

@@ -184,7 +184,7 @@ class ClusterState:
 
 
 class ClusterAdmin:
-    """Describes and changes a cluster's brokers, replicas, leaders and quorum.
+    """An admin client that describes and changes a cluster's brokers, replicas, leaders and quorum.
 
     It sends requests to any broker, which forwards those for the controller.
     """

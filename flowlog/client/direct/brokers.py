@@ -97,7 +97,7 @@ class _Lookup:
 
 
 class Brokers:
-    """Finds the broker for each request, and keeps the links to the brokers.
+    """The router, which finds the broker for each request, and keeps the links to the brokers.
 
     Used by one thread at a time, except for `wake`. It connects when it first has to.
     """

@@ -108,7 +108,7 @@ class _Request:
 
 
 class Fetching:
-    """Sends the requests that cursors need, and hands them the responses.
+    """The part of a `Fetcher` that sends its cursors' requests, and hands them the responses.
 
     `reset`: where to go on after an offset that is out of range.
     """

@@ -34,7 +34,7 @@ _OFF: Final = _Setting()
 
 
 class ExitTimer:
-    """Ends the process if a `with` block takes longer than `limit_s`.
+    """A timer that ends the process if a `with` block takes longer than `limit_s`.
 
     A block costs about 10 microseconds. It does nothing on a system without timers.
     """

@@ -28,7 +28,7 @@ _SETTINGS: Final = {
 
 
 class EmptyBatches:
-    """Recognises a spurious MSG_SIZE_TOO_LARGE, caused by many empty batches.
+    """A detector of a spurious MSG_SIZE_TOO_LARGE, caused by many empty batches.
 
     Compaction leaves such batches. librdkafka mistakes them for a record too large for a
     response, and continues after them. A real oversized record fails again at the same offset.
@@ -47,7 +47,7 @@ class EmptyBatches:
 
 
 class KafkaPartitionReader:
-    """Reads assigned partitions with librdkafka's consumer, without joining a group."""
+    """A reader of assigned partitions that uses librdkafka's consumer, without joining a group."""
 
     def __init__(
         self, settings: ClientSettings, *, is_strict: bool, committed_only: bool = True

@@ -31,7 +31,9 @@ _NEVER_S: Final = 3600
 
 
 class Translator:
-    """Turns a Kafka request object into a call of confluent-kafka, and the result into a response.
+    """An adapter between flowlog's admin requests and confluent-kafka.
+
+    It turns a Kafka request object into a call, and the result into a response.
 
     Each private method is named after the API that it stands in for. They raise `ClientError`.
     """

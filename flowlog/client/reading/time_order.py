@@ -27,7 +27,7 @@ _MESSAGE_BYTES: Final = 200
 
 
 class _Waiting:
-    """Messages that have not been handed on, with their places."""
+    """A buffer of the messages that have not been handed on, with their places."""
 
     def __init__(self) -> None:
         self.messages: list[Any] = []
@@ -55,7 +55,10 @@ class _Waiting:
 
 
 class TimeOrder:
-    """Holds messages back until no unfinished partition can bring an earlier one."""
+    """A merger of several partitions' messages by timestamp.
+
+    Holds messages back until no unfinished partition can bring an earlier one.
+    """
 
     def __init__(self, reader: BoundedReader) -> None:
         self.due_bytes = 0

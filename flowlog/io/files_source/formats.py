@@ -54,7 +54,7 @@ def class_hint(path: str) -> str:
 
 
 class RowReader:
-    """Reads the rows of files in the form that the source's value type decodes."""
+    """A reader that gives the rows of files in the form that the source's value type decodes."""
 
     def __init__(
         self,

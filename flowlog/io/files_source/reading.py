@@ -69,7 +69,7 @@ Chunks = Generator[Chunk[Any, Any], None, None]
 
 
 class FolderReader:
-    """Watches the files of a pattern and reads their new rows, for one run of the source."""
+    """The reader for one run of the source, which watches a pattern's files and reads new rows."""
 
     def __init__(self, reading: Reading, run: SourceRun, *, is_quiet: bool = False) -> None:
         self._reading, self._run, self._is_quiet = reading, run, is_quiet

@@ -72,7 +72,7 @@ class TableColumns:
 
 
 class IcebergWriter:
-    """Writes to an Iceberg table, with one snapshot for each batch."""
+    """The sink's writer to an Iceberg table, which makes one snapshot for each batch."""
 
     def __init__(
         self, connection: Connection, name: str, run: SinkRun, options: ColumnOptions

@@ -61,7 +61,7 @@ class FilterSet:
 
 
 class CopyCounter:
-    """Recognizes the copies of a message that overlapping subscriptions bring.
+    """A counter that recognizes the copies of a message that overlapping subscriptions bring.
 
     A server may send a message once for each subscription that matches, or once for all.
 

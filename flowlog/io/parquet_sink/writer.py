@@ -47,7 +47,7 @@ _CHANGE_COLUMNS: Final = (
 
 
 class ParquetWriter:
-    """Writes a Parquet file for each batch of a topic's records."""
+    """The sink's writer, which makes a Parquet file for each batch of a topic's records."""
 
     def __init__(self, store: Files, run: SinkRun, options: ColumnOptions) -> None:
         """Raises ConnectorError if the folder has other columns."""

@@ -52,7 +52,9 @@ def relations_in(messages: Iterable[bytes]) -> set[int]:
 
 
 class LogComparison:
-    """Compares the log between the slot and the source's position with what the source has read.
+    """A check of the server's log against what the source has read.
+
+    It covers the log between the slot and the source's position.
 
     A slot is behind the position after a crash, and after a restore from a copy of the server's
     disk. Only the log tells these apart. It must have the last transaction that was read, unless the
@@ -97,7 +99,7 @@ class LogComparison:
 
 
 class Decoder:
-    """Decodes the row changes of one table, and keeps `progress` up to date.
+    """A decoder of one table's row changes, which keeps `progress` up to date.
 
     changes: what was decoded, in runs. A run's number is that of the first range of the snapshot
         that sees it, or None. The caller takes them away.

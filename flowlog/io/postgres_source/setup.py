@@ -60,7 +60,7 @@ def resources(source: PostgresSource, run: SourceRun) -> list[OutsideResource]:
 
 
 class SourceSetup:
-    """Manages the slot and the publication of one source, which have the same name.
+    """The manager of one source's slot and publication, which have the same name.
 
     slot: the name in the configuration. slot_names: that name, and those in the positions.
     """

@@ -41,7 +41,7 @@ def noting_problem(path: str, problems: Problems) -> Iterator[None]:
 
 
 class ProblemWarnings:
-    """Warns of each problem when it begins, and again for as long as it lasts."""
+    """A reporter that warns of each problem when it begins, and again for as long as it lasts."""
 
     def __init__(self, report_count: Callable[[int], object]) -> None:
         self._report_count = report_count

@@ -24,7 +24,10 @@ log: Final = logging.getLogger("flowlog.io")
 
 
 class TableAlteration:
-    """Finds and makes the schema changes that one sink needs in a table which sinks have written before."""
+    """The alteration of a table that sinks have written before.
+
+    It finds and makes the schema changes that one sink needs.
+    """
 
     def __init__(
         self,

@@ -24,7 +24,7 @@ from .target_rows import count_rows, has_rows, table_of
 
 @dataclass(frozen=True, slots=True)
 class SqlInspection:
-    """Looks at a sink's tables from outside a worker, and removes the sink's own rows."""
+    """Access to a sink's tables from outside a worker, to inspect them and remove its own rows."""
 
     url: DatabaseUrl
     target: Target

@@ -44,7 +44,7 @@ class ColumnRole(IntEnum):
 
 
 class StoredOffsets:
-    """Reads and changes one sink's offsets, and its target's marks.
+    """One sink's offsets and its target's marks in the database, which it reads and changes.
 
     Its methods run within the connection's transaction.
     """

@@ -62,7 +62,7 @@ def open_writer(
 
 
 class SqlWriter:
-    """Writes one sink's batches and offsets to its table, over an open connection.
+    """The writer of one sink's batches and offsets to its table, over an open connection.
 
     It implements the protocols `RepairableWriter`, `AppendingWriter` and `PostponingWriter`.
     """

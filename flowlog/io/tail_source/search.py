@@ -30,7 +30,10 @@ Candidates = defaultdict[str, dict[str, Naming]]
 
 
 class LogSearch:
-    """Searches each log's folder, the folder of a link's target, and the folders directly in those."""
+    """A search for the rotated files of logs.
+
+    Searches each log's folder, the folder of a link's target, and the folders directly in those.
+    """
 
     def __init__(self, pattern: FilePattern, rotated: FilePattern | None) -> None:
         self._pattern, self._rotated = pattern, rotated

@@ -75,7 +75,9 @@ def last_changes(changes: Iterable[KeyChange], owners: MutableMapping[str, str])
 
 
 class RememberedOwners:
-    """Remembers in memory which spelling of a key owns each row, for a target that cannot store that.
+    """An in-memory record of which spelling of a key owns each row.
+
+    It is for a target that cannot store that.
 
     It knows only the last keys of one writer.
     """

@@ -60,7 +60,9 @@ class _QuietLog:
 
 
 class Store:
-    """Keeps a `State` up to date with the topic, and writes changes there.
+    """The registry's storage.
+
+    It keeps a `State` up to date with the topic, and writes changes there.
 
     It is thread-safe. It connects on first use, and the first write creates the topic.
     """

@@ -23,7 +23,7 @@ Tags = Mapping[str, Mapping[str, Collection[Any]]]
 
 
 class UnionBranches:
-    """Chooses and marks the branches of unions, in the values of one parsed schema."""
+    """A helper that chooses and marks the branches of unions, in one parsed schema's values."""
 
     def __init__(self, schema: Any, named: dict[str, Any], tags: Tags) -> None:
         self._named = named

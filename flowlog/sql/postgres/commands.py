@@ -82,7 +82,7 @@ class _Savepoint(NamedTuple):
 
 
 class SessionCommands:
-    """Runs one connection's session statements, and tracks its transaction.
+    """The handler of one connection's session statements, which also tracks its transaction.
 
     The methods raise `PgError`.
     """

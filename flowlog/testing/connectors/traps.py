@@ -78,7 +78,7 @@ TRAP: Final = Trap()
 
 @dataclasses.dataclass(frozen=True)
 class TrappedSource:
-    """Wraps a source, so that `TRAP` can freeze the process around the commit of a chunk."""
+    """A wrapper of a source, so that `TRAP` can freeze the process around the commit of a chunk."""
 
     source: io.Source[Any, Any]
 
@@ -103,7 +103,7 @@ def _call_both(first: Callable[[], None], second: Callable[[], None] | None) -> 
 
 @dataclasses.dataclass(frozen=True)
 class TrappedSink:
-    """Wraps a sink, so that `TRAP` can freeze the process around a write."""
+    """A wrapper of a sink, so that `TRAP` can freeze the process around a write."""
 
     sink: io.Sink
 

@@ -52,7 +52,9 @@ class _Last(NamedTuple):
 
 
 class BatchOrder(dict[int, _Last]):
-    """Checks the order of one connection's batches, by each producer's last batch for each partition.
+    """A check of the order of one connection's batches.
+
+    It goes by each producer's last batch for each partition.
 
     Keys are hashed: a topic name may be as long as a client likes.
     """

@@ -84,7 +84,7 @@ def admitted(admissions: Admissions, key: BatchKey) -> Verification:
 
 
 class BatchVerification:
-    """Verifies the transactional batches of one request; used once."""
+    """The verification of one request's transactional batches; used once."""
 
     def __init__(self, gate: TransactionGate | None, version: int) -> None:
         self._gate = gate

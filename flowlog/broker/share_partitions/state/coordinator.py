@@ -62,7 +62,9 @@ class SnapshotOffsets:
 
 
 class PrunableLog:
-    """Wraps a shard's log, and tracks each state's latest snapshot so that older records can be deleted.
+    """A wrapper of a shard's log that tracks each state's latest snapshot.
+
+    So older records can be deleted.
 
     Its records are dense: one entry, one offset.
     """
@@ -129,7 +131,7 @@ def is_coordinator_key(text: str) -> bool:
 
 
 class ShareStateCoordinator(Coordinator[ShareStateShard]):
-    """Coordinates the share partition states assigned to this broker."""
+    """The coordinator of the share partition states assigned to this broker."""
 
     def __init__(
         self,

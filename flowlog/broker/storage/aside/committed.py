@@ -15,7 +15,10 @@ from .folder import Aside, read_batches
 
 
 class CommittedBatches:
-    """Reads the committed batches of one folder, and counts what it leaves out. Raises OSError."""
+    """A reader of one set-aside folder's committed batches, which counts what it leaves out.
+
+    Raises OSError.
+    """
 
     def __init__(self, files: ReadableFiles, aside: Aside, others: Sequence[Aside]) -> None:
         """`others`: a tail may be set aside in steps, and its markers lie in a later part."""

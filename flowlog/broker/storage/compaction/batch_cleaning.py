@@ -29,7 +29,7 @@ from .offset_map import OffsetMap, Walked, plain_records, walk_chosen, walk_reco
 
 
 class AbortedData:
-    """Tells which batches belong to transactions that were aborted."""
+    """A tracker that tells which batches belong to transactions that were aborted."""
 
     def __init__(self, aborted: Iterable[tuple[int, int, int, int]]) -> None:
         self._extents: dict[int, list[tuple[int, int]]] = defaultdict(list)

@@ -43,7 +43,10 @@ WRITE_BYTES: Final = 1024 * 1024
 
 
 class CleanedSegment:
-    """Writes a cleaned segment: append batches in offset order; `finish` makes them durable."""
+    """A cleaned segment that is being written.
+
+    Append batches in offset order; `finish` makes them durable.
+    """
 
     def __init__(
         self, files: FileSystem, directory: str, base_offset: int, *, index_interval_bytes: int

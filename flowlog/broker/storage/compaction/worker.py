@@ -32,7 +32,7 @@ class ParentGoneError(Exception):
 
 
 class Pacer:
-    """Throttles a job to its bytes per second, and detects when the broker is gone."""
+    """A throttle that keeps a job to its bytes per second, and detects when the broker is gone."""
 
     def __init__(self, bytes_per_second: int) -> None:
         self._bytes_per_second = bytes_per_second

@@ -33,7 +33,11 @@ logger = logging.getLogger(__name__)
 
 
 class FreeSpace:
-    """Refuses appends that would leave less than a minimum of free disk space, the *floor*.
+    """A guard that refuses appends which would leave too little free disk space.
+
+    That minimum is the *floor*.
+
+    That is the configured minimum.
 
     It queries the file system once a second or every 4 MB appended and counts in between; while
     full, ten times a second, so that writes resume promptly.
@@ -120,7 +124,7 @@ DAMAGES_REPORTED_MAX: Final = 100
 
 
 class DirectoryHealth:
-    """Tracks whether a data directory is online; once offline, it stays offline."""
+    """The record of whether a data directory is online; once offline, it stays offline."""
 
     __slots__ = ("_files", "_removed", "directory", "failure")
 
@@ -171,7 +175,7 @@ class DirectoryHealth:
 
 
 class LogErrors:
-    """Translates one log's I/O errors and corruption into errors for its callers."""
+    """A translator of one log's I/O errors and corruption into errors for its callers."""
 
     __slots__ = ("_health", "_log_name", "_reported")
 

@@ -56,7 +56,7 @@ def _check_records(file: ReadableFile, batch: ScannedBatch) -> str:
 
 
 class OffsetCheck:
-    """Checks that a partition's offsets are contiguous, or just ascending if it is compacted."""
+    """A check that a partition's offsets are contiguous, or just ascending if it is compacted."""
 
     def __init__(self, *, is_compacted: bool) -> None:
         self.next_offset: int | None = None
@@ -119,7 +119,7 @@ class OffsetCheck:
 
 
 class EpochCheck:
-    """Checks that leader epochs never decrease and match the checkpoint."""
+    """A check that leader epochs never decrease and match the checkpoint."""
 
     def __init__(self, checkpoint: list[tuple[int, int]] | None, context: PartitionContext) -> None:
         """`checkpoint`: entries (epoch, start offset); None: there is no readable one."""
@@ -194,7 +194,7 @@ class Abort(NamedTuple):
 
 
 class TransactionCheck:
-    """Follows the transactions of one partition, and checks the index of each segment."""
+    """A check of each segment's transaction index, which follows one partition's transactions."""
 
     def __init__(self, *, is_compacted: bool) -> None:
         self._open: dict[int, int] = {}  # first offset by producer id, ascending

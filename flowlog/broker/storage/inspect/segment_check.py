@@ -61,7 +61,10 @@ def time_entries(data: bytes, base_offset: int) -> list[TimeEntry]:
 
 
 class OffsetIndexCheck:
-    """Checks an `.index` file: each entry's position starts a batch that ends with its offset."""
+    """A check of an `.index` file.
+
+    Each entry's position must start a batch that ends with its offset.
+    """
 
     def __init__(self, path: str, data: bytes, base_offset: int) -> None:
         self._path = path
@@ -99,8 +102,10 @@ class OffsetIndexCheck:
 
 
 class TimeIndexCheck:
-    """Checks a `.timeindex` file: each entry holds the largest timestamp so far and the last offset
-    of the first batch with it. The last entry has the segment's largest.
+    """A check of a `.timeindex` file.
+
+    Each entry must hold the largest timestamp so far and the last offset of the first batch with
+    it. The last entry has the segment's largest.
     """
 
     def __init__(self, path: str, data: bytes, base_offset: int) -> None:
@@ -157,7 +162,7 @@ IndexCheck = OffsetIndexCheck | TimeIndexCheck
 
 
 class SegmentCheck:
-    """Checks the segments of one partition, one after the other."""
+    """A check of one partition's segments, one after the other."""
 
     def __init__(
         self,

@@ -230,7 +230,7 @@ class SegmentScan:
 
 
 class SegmentSurvey:
-    """Rescans a segment whose bytes contradict its indexes or their checksums.
+    """A rescan of a segment whose bytes contradict its indexes or their checksums.
 
     Made and finished on the loop; `run` touches nothing but the file.
     """

@@ -21,7 +21,7 @@ _CLEAR: Final = b"\x1b[H\x1b[2J"
 
 
 class Printer:
-    """Runs queries, and writes their results in `form`, which is a key of `WRITERS`."""
+    """A runner of queries that writes their results in `form`, which is a key of `WRITERS`."""
 
     def __init__(
         self,

@@ -139,7 +139,7 @@ def _history() -> History:
 
 
 class SqlCompleter(Completer):
-    """Completes topics and tables after FROM, and elsewhere columns, keywords and functions."""
+    """The shell's completer: topics and tables after FROM, else columns, keywords and functions."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

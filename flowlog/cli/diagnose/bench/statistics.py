@@ -68,7 +68,7 @@ def rates(record_count: int, size_bytes: int, seconds: float, prefix: str = "") 
 
 
 class Throttle:
-    """Computes the waits that hold the average rate since the start.
+    """A rate limiter that computes the waits that hold the average rate since the start.
 
     Waits shorter than `step_s` are accumulated: sleeping that briefly costs too much.
     """

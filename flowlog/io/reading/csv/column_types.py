@@ -44,7 +44,10 @@ _ISO_DAY: Final = re.compile(r"\d{4}-\d\d-\d\d(?! )")
 
 
 class CsvKinds:
-    """Infers each column's *kind*, such as "number", "date" or "text", from the blocks so far."""
+    """The inference of each column's *kind* from the blocks so far.
+
+    A kind is, for example, "number", "date" or "text".
+    """
 
     def __init__(
         self, table: CsvTable, given: Mapping[int, str], declared: Mapping[int, DataField] = {}

@@ -102,7 +102,7 @@ def shown_cell(table: CsvTable, place: int, text: str) -> str:
 
 
 class CsvConverter:
-    """Converts the rows of one CSV file to JSON objects, a block at a time."""
+    """A converter of one CSV file's rows to JSON objects, a block at a time."""
 
     def __init__(self, table: CsvTable, columns: Sequence[CsvColumn]) -> None:
         self._table = table

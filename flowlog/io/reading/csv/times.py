@@ -33,7 +33,7 @@ def without_clocks(cells: TextColumn, unless: str = spellings.NO_FORM.pattern) -
 
 
 class IsoTimes:
-    """Rewrites the times of one column in ISO 8601, as `TextReader.moment` reads them."""
+    """A converter of one column's times to ISO 8601, as `TextReader.moment` reads them."""
 
     def __init__(self, reader: TextReader, zone: ZoneInfo | None) -> None:
         self._reader, self._zone = reader, zone
