@@ -72,11 +72,14 @@ PLAIN_DIALER: Final = Dialer()
 
 
 class PeerError(OSError):
-    """The other node is unreachable, timed out, or sent an invalid response."""
+    """The error raised when another node is unreachable, times out or sends an invalid response."""
 
 
 class PeerGoneError(PeerError):
-    """The connection was refused: the machine is up, but the process has ended."""
+    """The error raised when another node refuses the connection.
+
+    Its machine is up, but the process has ended.
+    """
 
 
 FollowUp = Callable[[memoryview], Buffer | None]
@@ -360,7 +363,10 @@ async def is_gone(address: Address) -> bool:
 
 
 class Peers:
-    """Connections by address; each purpose has its own, so that none waits for another."""
+    """This node's connections to the other nodes, by address.
+
+    Each purpose has its own, so that none waits for another.
+    """
 
     def __init__(self, client_id: str, dialer: Dialer = PLAIN_DIALER) -> None:
         self._client_id = client_id

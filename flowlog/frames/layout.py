@@ -39,7 +39,7 @@ Fields = dict[str, Any]
 
 
 class MisfitError(Exception):
-    """The records do not fit the columns, for this reason."""
+    """The error raised when records do not fit the columns. Its message gives the reason."""
 
 
 def is_json(field: Any) -> bool:
@@ -61,7 +61,7 @@ class ValueColumn:
 
 
 class Layout:
-    """Maps each field of the values, whether declared or seen in the data, to an Arrow column."""
+    """A map from each field of the values, declared or seen in the data, to an Arrow column."""
 
     def __init__(
         self,

@@ -44,7 +44,9 @@ UNKNOWN_DEFAULT: Final = ""
 
 @dataclass(frozen=True, slots=True)
 class DataType:
-    """A type. An attribute that is None or empty was not declared, or does not apply to the kind.
+    """The format-neutral description of the type of a key, a value or a field.
+
+    An attribute that is None or empty was not declared, or does not apply to the kind.
 
     is_optional: the value may be None.
     bits, is_unsigned: the size of an int or a float. Python's integers have no size.
@@ -160,7 +162,9 @@ class DescribedSource(Protocol):
 
 
 class Expansion:
-    """Tracks the enclosing records while a schema is converted to a `DataType`, to limit recursion.
+    """A tracker of the enclosing records while a schema is converted to a `DataType`.
+
+    It limits recursion.
 
     A description is a tree, so records that refer to each other would expand exponentially. After
     `EXPANDED_MAX` records, those that were described before are "json".

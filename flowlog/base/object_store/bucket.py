@@ -57,18 +57,21 @@ T = TypeVar("T")
 
 
 class _Clients(NamedTuple):
-    """boto3's clients. `uploader` does not sign payloads, and is for verified uploads."""
+    """A bucket store's two boto3 clients.
+
+    `uploader` does not sign payloads, and is for verified uploads.
+    """
 
     client: Any
     uploader: Any
 
 
 class _NoCredentialsError(ObjectStoreError):
-    """The source of the credentials has failed, and may work later."""
+    """The error raised when the source of the S3 credentials has failed. It may work later."""
 
 
 class BucketStore:
-    """Reads and writes files as the objects under one prefix of an S3 bucket (an `ObjectStore`)."""
+    """An `ObjectStore` whose files are the objects under one prefix of an S3 bucket."""
 
     def __init__(
         self, bucket: str, prefix: str, settings: Mapping[str, str], *, fails_fast: bool

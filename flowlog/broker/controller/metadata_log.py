@@ -57,11 +57,17 @@ logger = logging.getLogger(__name__)
 
 
 class UnknownOutcomeError(StorageError):
-    """The disk failed during a write: only the next start shows whether the records survived."""
+    """The error raised when the disk fails during a write to the metadata log.
+
+    Only the next start shows whether the records survived.
+    """
 
 
 class PartitionMetadataLog:
-    """Stores and loads metadata records in partition 0 of `__cluster_metadata`, which is kept for ever."""
+    """A standalone broker's metadata log, which stores and loads metadata records.
+
+    It is partition 0 of `__cluster_metadata`, which is kept for ever.
+    """
 
     def __init__(
         self,

@@ -27,13 +27,13 @@ from .verification import ONGOING, Verification, Verifications
 
 
 class AppendWatcher(Protocol):
-    """Waits for records in the log, committed or not."""
+    """The interface of a waiter that is woken by new records in the log, committed or not."""
 
     def wake(self) -> None: ...
 
 
 class Watcher(Protocol):
-    """Waits for changes to partitions; `FetchWaiter` documents the members."""
+    """The interface of a waiter for changes to partitions. `FetchWaiter` documents the members."""
 
     reads_committed: bool
 
@@ -43,7 +43,7 @@ class Watcher(Protocol):
 
 
 class FetchWaiter:
-    """Counts the bytes that arrive on the partitions it watches and wakes its owner in time.
+    """A waiter that counts the bytes arriving on a fetch's partitions, and wakes its owner in time.
 
     It wakes when `min_bytes` more have become readable, or at once when a partition is gone.
     """

@@ -32,7 +32,10 @@ PINNED_MAX: Final = 64
 
 
 class FlushPostponedError(StorageError):
-    """No space for a flush's auxiliary files; the flush can be retried."""
+    """The error raised when there is no space for a flush's auxiliary files.
+
+    The flush can be retried.
+    """
 
 
 @dataclass(slots=True)
@@ -107,7 +110,7 @@ class Flushed(NamedTuple):
 
 
 class LogFlusher:
-    """Flushes one log, according to `flush.messages` and `flush.ms` or on request.
+    """The part of a log that flushes it, by `flush.messages` and `flush.ms` or on request.
 
     Invariant: every batch below `recovery_point` survives a loss of power, with the names of its
     files, the indexes of sealed segments and the leader epochs up to there.

@@ -28,7 +28,10 @@ CHECK_INTERVAL_S: Final = 5.0
 
 
 class TopicChecks:
-    """Notices what the consumer does not report: deleted, recreated, grown and offline topics."""
+    """A check for deleted, recreated, grown and offline topics.
+
+    The consumer does not report them.
+    """
 
     def __init__(
         self, cluster: Cluster, topics: Collection[str], *, group: str | None, follows_growth: bool
@@ -94,7 +97,10 @@ class TopicChecks:
 
 
 class Tail:
-    """Prints records until the count is reached or every partition is at its end."""
+    """The printing loop of `flowlog consume`.
+
+    It runs until the count is reached or every partition is at its end.
+    """
 
     def __init__(
         self,

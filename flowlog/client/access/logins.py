@@ -52,7 +52,7 @@ class PersonalSecret:
 
 
 class TooManyTriesError(ClientError):
-    """A client has sent too many wrong secrets, and must wait for `wait_s`."""
+    """The error raised when a client has sent too many wrong secrets. It must wait for `wait_s`."""
 
     def __init__(self, noun: str, wait_s: float) -> None:
         self.wait_s = math.ceil(wait_s)
@@ -60,7 +60,9 @@ class TooManyTriesError(ClientError):
 
 
 class ClusterLogins:
-    """Logs people in to the cluster, and keeps a `Person` for each secret that was used lately.
+    """A service that logs people in to the cluster.
+
+    It keeps a `Person` for each secret that was used lately.
 
     It is thread-safe.
     """

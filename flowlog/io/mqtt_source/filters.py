@@ -36,7 +36,7 @@ def covering_filters(text: str) -> Iterator[str]:
 
 
 class FilterSet:
-    """A source's filters.
+    """An MQTT source's topic filters, and the subscriptions that they need.
 
     subscriptions: the filters without those that another covers.
     identifiers: a subscription identifier for each of those that overlap in part. Another set has
@@ -61,7 +61,7 @@ class FilterSet:
 
 
 class CopyCounter:
-    """Recognizes the copies of a message that overlapping subscriptions bring.
+    """A counter that recognizes the copies of a message that overlapping subscriptions bring.
 
     A server may send a message once for each subscription that matches, or once for all.
 

@@ -23,7 +23,10 @@ Problems = dict[str, str]
 
 
 class DamagedFileError(ConnectorError):
-    """No option and no other class would make the rest of this file readable."""
+    """The error raised when a source's file is damaged.
+
+    No option and no other class would make the rest of this file readable.
+    """
 
 
 @contextmanager
@@ -38,7 +41,7 @@ def noting_problem(path: str, problems: Problems) -> Iterator[None]:
 
 
 class ProblemWarnings:
-    """Warns of each problem when it begins, and again for as long as it lasts."""
+    """A reporter that warns of each problem when it begins, and again for as long as it lasts."""
 
     def __init__(self, report_count: Callable[[int], object]) -> None:
         self._report_count = report_count

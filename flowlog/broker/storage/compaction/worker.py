@@ -28,11 +28,11 @@ LONGEST_SLEEP_S: Final = 1.0
 
 
 class ParentGoneError(Exception):
-    """The broker process is gone."""
+    """The error raised when the broker's process is gone."""
 
 
 class Pacer:
-    """Throttles a job to its bytes per second, and detects when the broker is gone."""
+    """A throttle that keeps a job to its bytes per second, and detects when the broker is gone."""
 
     def __init__(self, bytes_per_second: int) -> None:
         self._bytes_per_second = bytes_per_second
