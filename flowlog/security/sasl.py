@@ -35,8 +35,6 @@ class LoginError(OSError):
     """The error raised when a SASL login fails.
 
     For example, the server has refused it, or has not proved that it knows the user.
-
-    The server has refused it, or has not proved that it knows the user.
     """
 
 

@@ -35,9 +35,7 @@ logger = logging.getLogger(__name__)
 class FreeSpace:
     """A guard that refuses appends which would leave too little free disk space.
 
-    That minimum is the *floor*.
-
-    That is the configured minimum.
+    The configured minimum is called the *floor*.
 
     It queries the file system once a second or every 4 MB appended and counts in between; while
     full, ten times a second, so that writes resume promptly.
