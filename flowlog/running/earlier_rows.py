@@ -85,7 +85,8 @@ class EarlierRows:
             self._own_ids = {*self._current_ids(), *(self._own.sink_ids if self._own else ())}
         if record_dir is not None:
             record = RecordFile(record_dir, name_and_version(topology.app)[0]).read()
-            self._own_ids.update(record.sink_ids if record else ())
+            # A recompute notes the ids of whole runs too, but a later such run writes under them again.
+            self._own_ids |= {*(record.sink_ids if record else ())} - {*self._whole_ids}
         self._unwritten: list[DeclaredSink] = []
         self._targets = dict(self._own.targets) if self._own else {}
         self._written: WriterRecord | None = None

@@ -284,6 +284,28 @@ rows.to(table("rows"))
     assert sql("select amount + tax from rows") == [8, 7]
 
 
+def test_a_data_folder_that_has_recomputed_replaces_the_rows_of_a_later_whole_run(run):
+    code = 'sales.to(fl.io.sql("sqlite:///shop.db", table="rows", key=()))'
+    deliver("a.csv", (1, 1))
+    run(code)
+    deliver("a.csv", (1, 2))
+    assert "Recomputed" in run(code)
+    run(code, "flowlog run shop_app.py --yes")
+    deliver("b.csv", (2, 3))
+    run(code)
+    assert sql("select amount from rows order by amount") == [2, 3]
+
+
+def test_results_that_may_expire_fail_a_run_that_goes_on_to_recompute(run):
+    code = DAYS + 'sales.to("copies")'
+    deliver("a.csv", (1, 1), (5, 1))
+    run(code, exits=7)
+    deliver("b.csv", (1, 2))
+    output = run(code, "flowlog run shop_app.py --data data --yes", exits=7)
+    assert "Recomputed" in output
+    assert "Lost: results are older than their topic's retention" in output
+
+
 def test_another_spelling_of_a_constant_needs_no_recompute(run):
     code = """
 RATE = 2 * 3

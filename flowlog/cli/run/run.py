@@ -143,7 +143,7 @@ def _print(chosen: options.Options, summary: RunSummary, *, has_windows: bool) -
             for stream in summary.tables.unkept
         ]
         if not summary.is_complete:
-            lines.append("The results lack some of the input; the warnings above say why.")
+            lines.append("The results may be incomplete; the warnings above say why.")
         if has_windows:
             is_closed = summary.has_closed_windows
             lines.append(
