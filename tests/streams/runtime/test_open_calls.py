@@ -113,6 +113,21 @@ def test_a_key_with_state_has_one_call_at_a_time(monkeypatch):
     assert bench.results() == [1, 3, 6]
 
 
+@pytest.mark.parametrize(("seconds", "leaves_records"), [(7, True), (1, False)])
+def test_a_leaving_task_starts_only_calls_that_can_end_in_time(
+    monkeypatch, seconds, leaves_records
+):
+    bench = Bench(monkeypatch, with_state)
+    bench.send(*[seconds] * 4)
+    bench.run(seconds / 2)
+    bench.revoke(IN)
+    assert bool(stored_rows(bench)) == leaves_records
+    bench.assign(IN)
+    bench.run(4 * seconds)
+    assert bench.called == [seconds] * 4
+    assert bench.results() == [seconds * count for count in (1, 2, 3, 4)]
+
+
 def test_calls_with_state_keep_to_their_rate(monkeypatch):
     pauses_s = []
 

@@ -368,6 +368,13 @@ class CallQueue(ABC):
 
     # Leaving
 
+    def slowest_call_s(self) -> float:
+        """The longest duration among its running calls and those that it last found ended."""
+        now_s = self._pool.now_s()
+        starts_s = (call.started_s for call in self._running if not call.is_done)
+        ages_s = (now_s - start_s for start_s in starts_s if start_s is not None)
+        return max(self.longest_s, max(ages_s, default=0.0))
+
     def stop_starting(self) -> None:
         """Leave the calls that have not started to the task's next owner, if their records can be stored."""
         if self._may_start and not self._must_wait and self._store_changes():

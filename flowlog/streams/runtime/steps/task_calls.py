@@ -164,9 +164,14 @@ class TaskCalls:
     def poll(self) -> None:
         """Let the queues start what is due. Called in each pass of the loop."""
         for stage in self.stages:
-            if self._pool.now_s() >= self._start_until_s:
+            if self.leave_by_s < inf and not self._has_time_for_calls(stage):
                 stage.stop_starting()
             stage.poll()
+
+    def _has_time_for_calls(self, stage: CallQueue) -> bool:
+        """Whether a call that starts now is likely to end before the task leaves."""
+        now_s = self._pool.now_s()
+        return now_s < self._start_until_s and now_s + 2 * stage.slowest_call_s() < self.leave_by_s
 
     def look_ahead(self, inputs: Inputs) -> None:
         """Start the calls for more of the buffered messages."""
@@ -240,7 +245,8 @@ class TaskCalls:
     def leave(self, end_s: float) -> None:
         """The task is to leave by this time, and takes only the input that running calls need.
 
-        Its queues start calls for the first half of that time, so that they are mostly empty in the end.
+        Its queues start calls for at most the first half of that time, so that they are mostly empty in
+        the end. They stop earlier if their calls are slow, because a cancelled call is made again.
         """
         if self.leave_by_s < inf:
             return
