@@ -100,6 +100,9 @@ def losses(
         if is_comparable and not _is_same(before, after):
             yield f"{path} is {before!r:.60} and would be read back as {after!r:.60}"
         return
+    if hasattr(type(before), "get_secret_value") and old != new:
+        yield f"{path} is a {_class_of(before)}, and its secret value would not be read back"
+        return
     is_strict = path.startswith("state[") and isinstance(after, list)
     is_sequence = isinstance(before, list if is_strict else list | tuple)
     if not is_sequence and _class_of(before) != _class_of(after):

@@ -88,6 +88,7 @@ def test_a_part_of_a_model_that_would_not_come_back_is_an_error(name: str, value
     with pytest.raises(StateError, match=name) as caught:
         serde.encode(model)
     assert "1234" not in str(caught.value)
+    assert ("is a SecretStr" in str(caught.value)) == (name == "card")
 
 
 class Patch(BaseModel):
