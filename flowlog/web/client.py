@@ -28,7 +28,7 @@ log: Final = logging.getLogger("flowlog.web")
 class AccessError(FlowlogError):
     """The error raised when the server refuses the token, or this side refuses its certificate.
 
-    Waiting does not help.
+    Callers do not retry it.
     """
 
 
@@ -52,11 +52,11 @@ def open_request(
 ) -> Iterator[HttpResponse]:
     """Send a request to HOST:PORT or https://HOST:PORT, as workers advertise themselves.
 
-    It carries the user's own login, or without one the token. `is_named`: the user gave the address.
+    It carries the token or the user's own login. `is_named`: the user gave the address.
     `keeps_connection`: use the connection of an earlier such request, and leave it open for the next.
 
     Raises:
-        AccessError: AUTH_FAILED or TLS_FAILED.
+        AccessError: AUTH_FAILED, NOT_ALLOWED or TLS_FAILED.
         ConfigError: the token or the authority cannot be read.
         OSError: there is no valid response.
     """
@@ -168,7 +168,8 @@ def _login_refused(address: str, *, was_sent: bool) -> AccessError:
 def _token_for(access: HttpSettings, address: str, *, is_private: bool) -> tuple[str, str]:
     """The token to send, or else why there is none.
 
-    Addresses come from the cluster. Where TLS is configured, one without it gets no token.
+    Addresses come from the cluster. Where TLS is configured, one without it gets no token, unless
+    it `is_private`.
     """
     if not access.has_token:
         return "", "none is configured"

@@ -62,7 +62,7 @@ def detected_format(path: str, encoding: str | None) -> str:
 
 
 class InputLines:
-    """The numbered lines that become records."""
+    """A reader of the numbered lines that become records."""
 
     def __init__(
         self,

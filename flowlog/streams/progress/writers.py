@@ -170,7 +170,7 @@ class Writers:
         return packed.to_bytes(self.count, "little")
 
     def restore_times(self, packed: bytes, base_ms: int) -> None:
-        """Restore what `pack_times` has saved; a time may be earlier than it was, never later."""
+        """Restore what `pack_times` has saved; times are rounded down, but not below `base_ms`."""
         by_code = defaultdict[int, int](int)
         for number, code in enumerate(packed[: self.count]):
             by_code[code] |= 1 << number

@@ -1,7 +1,8 @@
 """Keeps a store's snapshot open between the pages of a table query, so that all are of one commit.
 
-It serves a `FilteredRead`, the read of an index, and any scan of a gathered view's table. The snapshot of
-such a table must have one whole answer. During a large change, that is the one which its task has kept.
+It serves a `FilteredRead`, the read of an index, and any scan of a *gathered* view's table. Such a view
+runs in one task, and promises that a scan sees the whole answer to its SQL for some state of the input.
+While a change takes several commits, scans therefore share the snapshot that the task took before it.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class _OpenRead:
 
 
 class _SharedSnapshot:
-    """One reader's use of a snapshot that others read too."""
+    """A proxy for a snapshot that several scans read. Its `close` leaves that snapshot open."""
 
     def __init__(self, snapshot: StoreSnapshot) -> None:
         self._snapshot = snapshot
@@ -68,7 +69,7 @@ class _SharedSnapshot:
 class OpenReads:
     """The unfinished reads of this process.
 
-    Any thread may use it. A read that fits one page leaves nothing behind.
+    Any thread may use it.
     """
 
     def __init__(

@@ -36,7 +36,11 @@ _FILLED_BEFORE_RESET: Final = (
 
 
 class LetterCarrier:
-    """A translator of the live version's dead letters for the version that is being built."""
+    """The part of a rebuild that decides what becomes of the live version's open dead letters.
+
+    It finds each letter's step in the new version, and tells which letters that version could not
+    replay. Those may block the switch.
+    """
 
     def __init__(
         self,
