@@ -55,7 +55,9 @@ def broker(data_dir=None):
 
 
 @pytest.mark.parametrize("has_only_new_input", [False, True])
-def test_a_worker_on_a_new_broker_is_refused_until_its_hint_is_followed(run, has_only_new_input):
+def test_a_worker_on_a_new_broker_is_refused_until_its_hint_is_followed(
+    run, capsys, has_only_new_input
+):
     deliver("a.csv", (1, 1), (1, 5), (1, 9))
     run(AMOUNTS, "flowlog run shop_app.py")
     deliver("a.csv" if has_only_new_input else "b.csv", (1, 10))
@@ -66,6 +68,7 @@ def test_a_worker_on_a_new_broker_is_refused_until_its_hint_is_followed(run, has
         if has_only_new_input:
             resync = re.search("flowlog sink resync .*", refusal.value.hint)[0]
             assert command(bootstrap, resync.removesuffix("--accept-gap")) != 0
+            assert "written from another cluster" in capsys.readouterr().err
             assert command(bootstrap, resync) == 0
         else:
             sql("delete from amounts")

@@ -173,6 +173,8 @@ def plan_repair(
             reason = "cannot delete the rows that its target has"
             if facts.referring:
                 reason += f": through foreign keys, that could change {', '.join(facts.referring)}"
+            elif facts.has_earlier_rows:
+                reason += ": some were written from another cluster, data folder or topic"
             raise _not_empty(sink, reason)
         starts = {
             number: start.commit.offset
