@@ -13,9 +13,12 @@ def keys(tmp_path_factory) -> Keys:
     return Keys(tmp_path_factory.mktemp("keys"))
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def secured(keys):
-    """A shared broker with SASL_SSL and every mechanism."""
+    """A broker with SASL_SSL and every mechanism, which the tests of one file share.
+
+    It runs in this process, so it must not stay to log into the output of other files' tests.
+    """
     settings = keys.broker() | {"connection.failed.authentication.delay.ms": "1"}
     with Broker(properties=settings) as broker:
         yield broker
