@@ -109,7 +109,7 @@ def test_kafkas_tools_change_a_feature_and_decode_the_metadata_log_and_its_snaps
         return result.out
 
     often = {"metadata.log.max.record.bytes.between.snapshots": "3000"}
-    folder = tmp_path / "1" / f"{UUID(int=1)}-0"
+    snapshots = f"*/{UUID(int=1)}-0/*.checkpoint"
     with ClusterProcess(tmp_path, often) as cluster:
         server = ("--bootstrap-server", cluster.bootstrap)
         for verb, level in (("downgrade", 1), ("upgrade", 2)):
@@ -119,7 +119,9 @@ def test_kafkas_tools_change_a_feature_and_decode_the_metadata_log_and_its_snaps
                 lambda line=line: bool(line.search(tool(FEATURES, *server, "describe"))), what=verb
             )
         tool(TOPICS, *server, "--create", "--topic", "t", "--partitions", "20")
-        wait_until(lambda: any(folder.glob("*.checkpoint")), what="a snapshot")
+        # Of any node: a leader whose disk lags takes its snapshot only with the next record.
+        wait_until(lambda: any(tmp_path.glob(snapshots)), what="a snapshot")
+    folder = min(tmp_path.glob(snapshots)).parent
     for pattern in ("*.log", "*.checkpoint"):
         files = ",".join(map(str, sorted(folder.glob(pattern))))
         dump = tool(DUMP, "--cluster-metadata-decoder", "--files", files)
