@@ -268,7 +268,9 @@ def test_each_record_of_a_rejected_batch_hears_its_own_reason(
 ) -> None:
     """KIP-467. librdkafka tells them apart where more than one record is at fault."""
     topic = flowlog_topic(partitions=1, **{"cleanup.policy": "compact"})
-    producer = ck.Producer({"bootstrap.servers": flowlog_broker.bootstrap, "linger.ms": 60_000})
+    # The batch goes when it is full. A flush before the topic is known may send the records apart.
+    one_batch = {"linger.ms": 60_000, "batch.num.messages": 4}
+    producer = ck.Producer({"bootstrap.servers": flowlog_broker.bootstrap, **one_batch})
     heard: dict[str, str] = {}
 
     def on_delivery(error: Any, message: Any) -> None:
@@ -276,7 +278,7 @@ def test_each_record_of_a_rejected_batch_hears_its_own_reason(
 
     for value, key in (("a", b"k"), ("b", None), ("c", b"k"), ("d", None)):
         producer.produce(topic, value, key=key, partition=0, on_delivery=on_delivery)
-    assert producer.flush(DEADLINE_S) == 0
+    wait_until(lambda: len(heard) == 4, "answered", step=lambda: producer.poll(0.1))
     assert heard == {
         "a": "_INVALID_DIFFERENT_RECORD",
         "b": "INVALID_RECORD",
