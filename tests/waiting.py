@@ -29,6 +29,10 @@ class Deadline:
         self.seconds = stretched(seconds)
         self._end_s = time.monotonic() + self.seconds
 
+    @property
+    def remaining_s(self) -> float:
+        return max(0.0, self._end_s - time.monotonic())
+
     def has_passed(self) -> bool:
         return time.monotonic() > self._end_s
 

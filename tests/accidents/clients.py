@@ -15,7 +15,7 @@ from kio.schema.errors import ErrorCode
 from tests.accidents.promises import COMPACTED, Partition, Promises, Stock, make_value, mark
 from tests.broker import disk_client
 from tests.broker.raw_client import RawClient
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 GROUP: Final = "billing"
 TRANSACTIONAL: Final = "payments"
@@ -226,11 +226,11 @@ class Clients:
 
 def _begin_transactions(producer: ck.Producer) -> None:
     """Try again while the broker may only be busy, as a client should."""
-    deadline = time.monotonic() + stretched(6 * ANSWER_SECONDS)
+    deadline = Deadline(6 * ANSWER_SECONDS)
     while True:
         try:
             producer.init_transactions(ANSWER_SECONDS)
             return
         except ck.KafkaException as error:
-            if not error.args[0].retriable() or time.monotonic() > deadline:
+            if not error.args[0].retriable() or deadline.has_passed():
                 raise

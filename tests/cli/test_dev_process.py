@@ -8,7 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -18,7 +17,7 @@ from typing import IO
 import pytest
 
 from tests.process import Process
-from tests.waiting import stretched, wait_until
+from tests.waiting import Deadline, wait_until
 
 pytestmark = [
     pytest.mark.e2e,
@@ -65,16 +64,16 @@ class Dev:
 
     def wait_line(self, pattern: str) -> re.Match[str]:
         """The next line that matches."""
-        deadline = time.monotonic() + stretched(WAIT_S)
-        while (left_s := deadline - time.monotonic()) > 0:
+        deadline = Deadline(WAIT_S)
+        while not deadline.has_passed():
             try:
-                line = self._lines.get(timeout=left_s)
+                line = self._lines.get(timeout=deadline.remaining_s)
             except Empty:
                 break
             self.seen.append(line)
             if match := re.search(pattern, line):
                 return match
-        raise AssertionError(f"no line like {pattern!r} in:\n" + "\n".join(self.seen))
+        raise TimeoutError(f"no line like {pattern!r} in:\n" + "\n".join(self.seen))
 
     def wait_started(self) -> tuple[str, Path]:
         """The broker's address and the data folder, from the box."""

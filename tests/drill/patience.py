@@ -8,6 +8,7 @@ from confluent_kafka import KafkaException
 
 from flowlog.client.errors import ClientError
 from tests.drill.shell import PATIENCE_S, report
+from tests.waiting import Deadline
 
 RETRY_S = 0.5
 REPORT_S = 15
@@ -24,13 +25,13 @@ def expect(condition, otherwise):
 
 
 def eventually(check, deployment, *arguments):
-    began_s = reported_s = time.monotonic()
+    deadline, reported_s = Deadline(PATIENCE_S), time.monotonic()
     while True:
         deployment.shell.check_servers()
         try:
             return check(deployment, *arguments)
         except (NotYetError, *NO_ANSWER) as error:
-            if time.monotonic() > began_s + PATIENCE_S:
+            if deadline.has_passed():
                 raise
             if time.monotonic() > reported_s + REPORT_S:
                 reported_s = time.monotonic()

@@ -24,7 +24,7 @@ from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from tests.conformance.connection import ClosedError
 from tests.conformance.running import served_versions
 from tests.e2e.clients import cache
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 NEWEST: Final = "4.3.0"
 OLDER: Final = os.environ.get("FLOWLOG_TEST_OLDER_KAFKA", "3.9.1")
@@ -127,8 +127,8 @@ class KafkaNode(BrokerProcess):
             raise FlowlogError(f"Kafka cannot format its folder:\n{done.stdout}{done.stderr}")
 
     def _wait_until_it_answers(self) -> None:
-        deadline = time.monotonic() + stretched(START_S)
-        while time.monotonic() < deadline and self._process is not None:
+        deadline = Deadline(START_S)
+        while not deadline.has_passed() and self._process is not None:
             if self._process.poll() is not None:
                 break
             try:

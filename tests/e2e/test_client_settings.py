@@ -60,7 +60,7 @@ from tests.streams.transports.test_transports import (
     partition_of,
     row,
 )
-from tests.waiting import stretched, wait_until
+from tests.waiting import Deadline, wait_until
 
 ALTER_CONFIGS = 44
 PLAIN = {"security.protocol": "sasl_plaintext", "sasl.username": "ada", "sasl.password": "secret"}
@@ -135,8 +135,7 @@ def wire(flowlog_broker, kind, given):
 
 
 def flush(output):
-    deadline_s = time.monotonic() + stretched(60)
-    assert output.commit([], None, lambda: time.monotonic() > deadline_s)
+    assert output.commit([], None, Deadline(60).has_passed)
 
 
 def batches(requests):

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from tests.e2e.clients.model import Incoming, Member, Partition
-from tests.waiting import stretched, wait_until
+from tests.waiting import Deadline, stretched, wait_until
 
 DEADLINE_S = stretched(30.0)
 """The timeout of a call to a client."""
@@ -63,11 +63,11 @@ def shared_fairly(members: Iterable[Member], partitions: Iterable[Partition]) ->
 
 def ask_committed(consumer: Consumer, partitions: list[TopicPartition]) -> list[TopicPartition]:
     """`consumer.committed`, which by itself gives up on a coordinator that is still starting."""
-    deadline = time.monotonic() + stretched(_COORDINATOR_S)
+    deadline = Deadline(_COORDINATOR_S)
     while True:
         try:
             return consumer.committed(partitions, timeout=_COORDINATOR_S)
         except KafkaException as error:
-            if error.args[0].name() not in _COORDINATOR_IS_LATE or time.monotonic() > deadline:
+            if error.args[0].name() not in _COORDINATOR_IS_LATE or deadline.has_passed():
                 raise
         time.sleep(0.05)  # Clients are not notified when a coordinator is ready.

@@ -24,7 +24,7 @@ from flowlog.records.record import Record, iter_records
 from flowlog.streams.connection.direct_writer import DirectWriter
 from flowlog.wire import messages
 from tests.client.direct.scripted import DEADLINE_S, HANG_UP, PRODUCE, SILENCE, topic_row
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 INIT_PRODUCER_ID = 22
 
@@ -100,8 +100,7 @@ def body(partition, *values):
 
 
 def flush(producer):
-    deadline_s = time.monotonic() + stretched(DEADLINE_S)
-    assert producer.flush(lambda: time.monotonic() > deadline_s)
+    assert producer.flush(Deadline(DEADLINE_S).has_passed)
     assert producer.size_bytes == 0
 
 

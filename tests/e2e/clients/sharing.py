@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,7 +15,7 @@ from tests.e2e.clients.bridge import Bridge
 from tests.e2e.clients.confluent import ConfluentClient
 from tests.e2e.clients.java import JavaClient
 from tests.e2e.clients.model import ClientError
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 LIBRARIES: Final = (ConfluentClient.name, JavaClient.name)
 _TURN_S: Final = 0.2
@@ -152,10 +151,9 @@ class JavaShareMember:
 def poll_shared(member: ShareMember, count: int, *, deadline_s: float = 30.0) -> list[Shared]:
     """Poll until `count` records came; with an explicit member all must come in one poll."""
     found: list[Shared] = []
-    deadline = time.monotonic() + stretched(deadline_s)
+    deadline = Deadline(deadline_s)
     while len(found) < count:
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"{len(found)} of {count} records arrived: {found[:3]}...")
+        deadline.check(f"{len(found)} of {count} records arrived: {found[:3]}...")
         found += member.poll(_TURN_S)
     return found
 
@@ -187,8 +185,7 @@ class Ledger:
 
     def take_until(self, member: ShareMember, count: int) -> None:
         """Go on until so many records have come."""
-        deadline = time.monotonic() + stretched(self._deadline_s)
+        deadline = Deadline(self._deadline_s)
         while len(self.seen) < count:
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"{len(self.seen)} of {count} records have come")
+            deadline.check(f"{len(self.seen)} of {count} records have come")
             self.take(member)

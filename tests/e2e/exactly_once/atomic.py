@@ -168,8 +168,9 @@ def _wait_for_more(authors: Sequence[Author]) -> None:
     enough = sum(author.ended for author in authors) + TRANSACTIONS_BETWEEN_KILLS
     deadline = Deadline(DEADLINE_S)
     while sum(author.ended for author in authors) < enough:
-        if deadline.has_passed() or any(author.complaint for author in authors):
+        if any(author.complaint for author in authors):
             return  # What is wrong is in the authors' complaints.
+        deadline.check(f"{[author.ended for author in authors]} of {enough} transactions ended")
         time.sleep(0.01)
 
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 import confluent_kafka as ck
 
 from tests.e2e.kill.load import client_settings
+from tests.waiting import Deadline
 
 INPUT: Final = "exactly-once-in"
 OUTPUT: Final = "exactly-once-out"
@@ -119,14 +120,14 @@ class Copier:
 
     def _ask(self, call: Any, *arguments: Any) -> None:
         """Call again what may be called again; other errors are the caller's."""
-        deadline = time.monotonic() + 4 * CALL_TIMEOUT_S
+        deadline = Deadline(4 * CALL_TIMEOUT_S)
         while True:
             try:
                 call(*arguments)
                 return
             except ck.KafkaException as exception:
                 error = exception.args[0]
-                if error.fatal() or not error.retriable() or time.monotonic() > deadline:
+                if error.fatal() or not error.retriable() or deadline.has_passed():
                     raise
 
     def _recover(self, exception: Exception) -> None:

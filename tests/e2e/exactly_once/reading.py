@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 import confluent_kafka as ck
 
 from tests.e2e.kill.load import client_settings
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 READ_S: Final = 60.0
-
-
-class NoEndError(Exception):
-    """A partition has no end for its readers: something holds them back, or nobody answers."""
 
 
 def read_topic(
     bootstrap: str, topic: str, partition_count: int, isolation: str = "read_committed"
 ) -> dict[int, list[bytes]]:
-    """The values of each partition, in order. Raises `NoEndError`."""
+    """The values of each partition, in order.
+
+    Raises:
+        TimeoutError: a partition has no end: something holds its readers back, or nobody answers.
+    """
     settings = {**client_settings(bootstrap), "group.id": "auditor"}
     settings |= {"isolation.level": isolation, "enable.partition.eof": True}
     consumer = ck.Consumer(settings)
@@ -28,10 +27,9 @@ def read_topic(
     unread = set(found)
     try:
         consumer.assign([ck.TopicPartition(topic, p, 0) for p in found])
-        deadline = time.monotonic() + stretched(READ_S)
+        deadline = Deadline(READ_S)
         while unread:
-            if time.monotonic() > deadline:
-                raise NoEndError(f"partitions {unread} of {topic} have no end")
+            deadline.check(f"partitions {unread} of {topic} have no end")
             for message in consumer.consume(10_000, 0.1):
                 if message.error() is None:
                     found[message.partition()].append(message.value())

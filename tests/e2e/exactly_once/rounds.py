@@ -26,7 +26,7 @@ from tests.e2e.exactly_once.processes import CopierProcess
 from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.kill.brokers import KillableBroker
 from tests.e2e.kill.load import client_settings
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 PARTITION_COUNT: Final = 4
 DEADLINE_S: Final = 120.0
@@ -36,10 +36,6 @@ PROPERTIES: Final = {
     "offsets.topic.num.partitions": "4",
     "transaction.state.log.num.partitions": "4",
 }
-
-
-class NoProgressError(Exception):
-    """Everything is up, and yet the workers do not come to the end of their input."""
 
 
 @dataclass(frozen=True)
@@ -59,7 +55,7 @@ def copy_under_kills(
     """Run the rounds on a started broker; the promises that were broken.
 
     Raises:
-        NoProgressError: the output does not become complete.
+        TimeoutError: the output does not become complete.
     """
     rng = random.Random(plan.seed)
     _create_topics(broker.bootstrap)
@@ -144,24 +140,23 @@ def copied(bootstrap: str) -> int:
     """How many records of the input the group has committed."""
     consumer = ck.Consumer({**client_settings(bootstrap), "group.id": GROUP})
     wanted = [ck.TopicPartition(INPUT, p) for p in range(PARTITION_COUNT)]
-    deadline = time.monotonic() + stretched(DEADLINE_S)
+    deadline = Deadline(DEADLINE_S)
     try:
         while True:
             try:
                 rows = consumer.committed(wanted, timeout=DEADLINE_S)
                 return sum(max(0, row.offset) for row in rows)
             except ck.KafkaException:  # An Apache Kafka's coordinator takes a moment.
-                if time.monotonic() > deadline:
+                if deadline.has_passed():
                     raise
     finally:
         consumer.close()
 
 
 def _wait_until_copied(bootstrap: str, count: int) -> None:
-    deadline = time.monotonic() + stretched(DEADLINE_S)
+    deadline = Deadline(DEADLINE_S)
     while (now := copied(bootstrap)) < count:
-        if time.monotonic() > deadline:
-            raise NoProgressError(f"{now} of {count} records copied within {DEADLINE_S} s")
+        deadline.check(f"{now} of {count} records copied")
         time.sleep(0.05)
 
 

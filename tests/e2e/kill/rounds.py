@@ -29,15 +29,11 @@ from tests.e2e.kill.load import (
 )
 from tests.e2e.kill.sharing import JobSharer
 from tests.e2e.kill.side_topics import SideTopics, UncertainError, topic_facts, topic_id
-from tests.waiting import stretched, wait_until
+from tests.waiting import Deadline, stretched, wait_until
 
 _DEADLINE_S = 60.0
 LIGHT_PAUSE_S = 0.5
 """Between the steps of a light load. The producer's is shorter, because it measures waits."""
-
-
-class NoProgressError(Exception):
-    """The broker is up, and yet no record was acknowledged, or no answer came, for a minute."""
 
 
 def kill_again_and_again(
@@ -58,7 +54,7 @@ def kill_again_and_again(
     `workers`: more clients. `history`: an empty one, for a caller that wants its counts.
 
     Raises:
-        NoProgressError: it does not serve any more after a kill.
+        TimeoutError: it does not serve any more after a kill.
     """
     history = history or History()
     pause_s = LIGHT_PAUSE_S if is_light else 0
@@ -126,11 +122,13 @@ def _acknowledged(history: History) -> int:
 
 def _wait_for_progress(history: History) -> None:
     """Wait until records are acknowledged again: the load has found the broker."""
-    before, deadline = _acknowledged(history), time.monotonic() + stretched(_DEADLINE_S)
-    while _acknowledged(history) == before:
-        if time.monotonic() > deadline:
-            raise NoProgressError(f"no record acknowledged within {_DEADLINE_S} s")
-        time.sleep(0.02)
+    before = _acknowledged(history)
+    wait_until(
+        lambda: _acknowledged(history) != before,
+        what="a record acknowledged",
+        deadline_s=_DEADLINE_S,
+        step=lambda: time.sleep(0.02),
+    )
 
 
 def _wait_for_reader(history: History) -> None:
@@ -139,13 +137,12 @@ def _wait_for_reader(history: History) -> None:
 
 
 def _until_answered(ask: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + stretched(_DEADLINE_S)
+    deadline = Deadline(_DEADLINE_S)
     while True:
         try:
             return ask()
         except (ck.KafkaException, UncertainError) as error:
-            if time.monotonic() > deadline:
-                raise NoProgressError(f"no answer within {_DEADLINE_S} s: {error}") from error
+            deadline.check(f"no answer: {error}")
 
 
 def _read_commits(bootstrap: str, history: History) -> None:
@@ -197,10 +194,9 @@ def read_log(bootstrap: str, topic: str, partition: int) -> list[tuple[int, int]
 
 def _read_up_to(consumer: Any, end: int) -> list[tuple[int, int]]:
     found: list[tuple[int, int]] = []
-    deadline = time.monotonic() + stretched(_DEADLINE_S)
+    deadline = Deadline(_DEADLINE_S)
     while (found[-1][0] + 1 if found else 0) < end:
-        if time.monotonic() > deadline:
-            raise NoProgressError(f"read {len(found)} records, up to {found[-1:]}, of {end}")
+        deadline.check(f"read {len(found)} records, up to {found[-1:]}, of {end}")
         for message in consumer.consume(10_000, 0.1):
             if message.error() is None:
                 number = int(message.value().split(b" ", 1)[0])

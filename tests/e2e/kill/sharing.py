@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any, Final
 
 import confluent_kafka as ck
@@ -12,7 +11,7 @@ from tests.e2e.clients.sharing import ConfluentShareMember, Ledger, Place
 from tests.e2e.group_config import set_group_config
 from tests.e2e.kill.history import History, Jobs
 from tests.e2e.kill.load import client_settings
-from tests.waiting import stretched
+from tests.waiting import wait_until
 
 TOPIC: Final = "jobs"
 GROUP: Final = "job-workers"
@@ -56,11 +55,17 @@ class JobSharer:
     def finish(self) -> None:
         """Take what is left."""
         self._producer.flush(_DEADLINE_S)
-        deadline = time.monotonic() + stretched(_DEADLINE_S)
-        while self._written - self._ledger.seen and time.monotonic() < deadline:
-            self._ledger.take(self._member)
-        self._member.close()
-        self._history.jobs = Jobs(self._written, self._ledger.seen, self._ledger.again)
+        try:
+            wait_until(
+                lambda: self._written <= self._ledger.seen,
+                what="given every job",
+                deadline_s=_DEADLINE_S,
+                step=lambda: self._ledger.take(self._member),
+                explain=lambda: f"{len(self._written - self._ledger.seen)} are missing",
+            )
+        finally:  # The checker names the jobs that are missing.
+            self._member.close()
+            self._history.jobs = Jobs(self._written, self._ledger.seen, self._ledger.again)
 
     def _on_delivery(self, error: Any, message: Any) -> None:
         self._in_flight[message.partition()] -= 1

@@ -20,11 +20,11 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from tests.e2e.exactly_once.checker import broken_promises
 from tests.e2e.exactly_once.copier import INPUT, OUTPUT, Copier, StartAgainError, transformed
 from tests.e2e.exactly_once.reading import read_topic
-from tests.e2e.exactly_once.rounds import DEADLINE_S, PARTITION_COUNT, Feeder, NoProgressError
+from tests.e2e.exactly_once.rounds import DEADLINE_S, PARTITION_COUNT, Feeder
 from tests.e2e.kill.history import History
 from tests.e2e.kill.load import client_settings, running
 from tests.e2e.kill.sharing import JobSharer
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 from .nodes import MigratingCluster, say
 
@@ -108,11 +108,10 @@ class Clients:
 
     def catch_up(self, more: int = 2 * RECORDS_A_STEP) -> None:
         """Return once both groups have read what is written now, and `more` records."""
-        wanted, deadline = self._feeder.count + more, time.monotonic() + stretched(DEADLINE_S)
+        wanted, deadline = self._feeder.count + more, Deadline(DEADLINE_S)
         with closing(self._consumer("resumed")) as reader:
             while min(counts := (_count(self._read_live), _count(self._read_resumed))) < wanted:
-                if time.monotonic() > deadline:
-                    raise NoProgressError(f"{counts} of {wanted} read; {self._history.complaints}")
+                deadline.check(f"{counts} of {wanted} read; {self._history.complaints}")
                 _read(reader, self._read_resumed)
         say(f"{wanted} records are written, copied and read")
 

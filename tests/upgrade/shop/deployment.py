@@ -18,7 +18,7 @@ from tests.e2e.login_node import LOGIN
 from tests.process import Process
 from tests.upgrade import releases
 from tests.upgrade.shop.orders import OrderTraffic, batch_answer
-from tests.waiting import stretched
+from tests.waiting import Deadline
 
 PROGRAM = str(Path(__file__).with_name("program.py"))
 AS_SHOP = [f"-X{name}={value}" for name, value in LOGIN.items()]
@@ -126,13 +126,13 @@ class ShopDeployment:
 
     def wait_until(self, reached, what, *commands, interval_s=0.02):
         """Fails as soon as a worker or one of the commands has ended."""
-        deadline = time.monotonic() + stretched(WAIT_S)
+        deadline = Deadline(WAIT_S)
         watched = *self.workers.values(), *commands
         while True:
             ended = [one for one in watched if one.process.poll() is not None]
             if reached():
                 return
-            if ended or time.monotonic() > deadline:
+            if ended or deadline.has_passed():
                 logs = "\n".join(one.log[-2500:] for one in ended or watched)
                 raise AssertionError(f"waited in vain for {what}\n{logs}")
             time.sleep(interval_s)

@@ -35,7 +35,7 @@ from flowlog.wire import messages
 from tests.e2e.broker_proxy import API_VERSIONS, BrokerProxy
 from tests.e2e.running_worker import read_committed
 from tests.own_broker import flowlog_broker as flowlog_broker
-from tests.waiting import stretched, wait_until
+from tests.waiting import Deadline, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.skipif(codec is None, reason="needs the native codec")]
 
@@ -109,8 +109,7 @@ class Site:
 
     def commit(self, sender, offset=None, metadata="m"):
         offsets = [] if offset is None else [Committed(self.name, 0, offset, metadata)]
-        deadline_s = time.monotonic() + stretched(PATIENCE_S)
-        assert sender.commit(offsets, self, lambda: time.monotonic() > deadline_s)
+        assert sender.commit(offsets, self, Deadline(PATIENCE_S).has_passed)
 
     def messages(self, topic=None):
         """The committed ones, once no transaction is open."""
