@@ -110,13 +110,10 @@ def test_flipped_bits_are_never_served(is_clean: bool, seed: int, max_bytes: int
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_clean", [True, False], ids=["clean stop", "crash"])
-@settings(max_examples=10_000, deadline=None)
-@CASES
-def test_flipped_bits_are_never_served_in_a_long_run(
-    is_clean: bool, seed: int, max_bytes: int
-) -> None:
-    """`pytest tests/broker/storage/test_bit_flips.py -m slow`: some minutes."""
-    flip_and_read(is_clean, seed, max_bytes)
+@pytest.mark.parametrize("example_count", [1_000, 10_000])
+def test_flipped_bits_are_never_served_in_a_long_run(is_clean: bool, example_count: int) -> None:
+    long_run = settings(max_examples=example_count, deadline=None)
+    long_run(CASES(flip_and_read))(is_clean)
 
 
 def flip_and_read(is_clean: bool, seed: int, max_bytes: int) -> None:

@@ -392,9 +392,9 @@ def test_transactions_show_as_they_ended() -> None:
 
 
 @pytest.mark.slow
-def test_transactions_show_as_they_ended_in_a_long_run() -> None:
-    """`pytest tests/broker/storage -m slow`: some minutes."""
-    long_run = settings(QUICK, max_examples=10_000, stateful_step_count=60)
+@pytest.mark.parametrize("example_count", [1_000, 10_000])
+def test_transactions_show_as_they_ended_in_a_long_run(example_count: int) -> None:
+    long_run = settings(QUICK, max_examples=example_count, stateful_step_count=60)
     run_state_machine_as_test(TransactionsUnderCrashes, settings=long_run)
 
 

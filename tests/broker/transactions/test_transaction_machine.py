@@ -53,8 +53,9 @@ class TransactionsInTheLastEpoch(TransactionsUnderEverything):
 @pytest.mark.parametrize(
     "machine", [TransactionsUnderEverything, TransactionsInTheLastEpoch, TransactionsInRealLogs]
 )
-def test_every_transaction_has_one_outcome_in_a_long_run(machine: Any) -> None:
-    long_run = settings(QUICK, max_examples=10_000, stateful_step_count=60)
+@pytest.mark.parametrize("example_count", [1_000, 10_000])
+def test_every_transaction_has_one_outcome_in_a_long_run(machine: Any, example_count: int) -> None:
+    long_run = settings(QUICK, max_examples=example_count, stateful_step_count=60)
     run_state_machine_as_test(machine, settings=long_run)
 
 

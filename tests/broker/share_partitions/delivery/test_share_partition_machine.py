@@ -335,8 +335,9 @@ TestSharePartitionMachine.settings = settings(stateful_step_count=60)
 
 
 @pytest.mark.slow
-def test_a_share_partition_keeps_its_promises_in_a_long_run() -> None:
-    long_run = settings(max_examples=3_000, stateful_step_count=60)
+@pytest.mark.parametrize("example_count", [1_000, 3_000])
+def test_a_share_partition_keeps_its_promises_in_a_long_run(example_count: int) -> None:
+    long_run = settings(max_examples=example_count, stateful_step_count=60)
     run_state_machine_as_test(SharePartitionMachine, settings=long_run)
 
 

@@ -271,9 +271,9 @@ def test_compaction_keeps_what_counts_under_crashes() -> None:
 
 
 @pytest.mark.slow
-def test_compaction_keeps_what_counts_in_a_long_run() -> None:
-    """`pytest tests/broker/storage -m slow`: some minutes."""
-    long_run = settings(QUICK, max_examples=10_000, stateful_step_count=50)
+@pytest.mark.parametrize("example_count", [1_000, 10_000])
+def test_compaction_keeps_what_counts_in_a_long_run(example_count: int) -> None:
+    long_run = settings(QUICK, max_examples=example_count, stateful_step_count=50)
     run_state_machine_as_test(CompactionUnderCrashes, settings=long_run)
 
 
