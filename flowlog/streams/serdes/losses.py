@@ -155,6 +155,11 @@ def parts_of(value: Any) -> dict[Any, Any] | None:
     return None if read_parts is None else read_parts(value)
 
 
+def stored_name(name: Any) -> int | str:
+    """The name of one of `parts_of` a value, in a form that MessagePack holds."""
+    return name if type(name) is int and abs(name) < 2**63 else str(name)
+
+
 @cache
 def _parts_reader(kind: type) -> Callable[[Any], dict[Any, Any]] | None:
     if issubclass(kind, dict):

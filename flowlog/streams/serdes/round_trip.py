@@ -19,6 +19,7 @@ from .exact import proof_for, proof_with_shapes
 from .losses import is_unchanged, losses
 from .serde import Serde, own_serde_hint
 from .shapes import (
+    Shape,
     reshape,
     shape_of,
     shape_of_fields,
@@ -26,8 +27,10 @@ from .shapes import (
     split_shape,
     with_padding,
     with_shape,
+    with_unset_fields,
 )
 from .typed_json import may_hold_datetimes, strict_form, type_name, types_in
+from .unset_fields import unset_fields
 
 ENCODING_ERRORS: Final = (
     TypeError,
@@ -36,6 +39,8 @@ ENCODING_ERRORS: Final = (
     RecursionError,
     msgspec.MsgspecError,
 )
+_WITH_UNSET_MAX_BYTES: Final = 900_000
+"""A larger value goes without its unset fields, so that they never push it over Kafka's limit."""
 _HINT: Final = (
     "make the value and its annotation agree. Use a dataclass with a typed field for every value, and"
     " name its exact class: Counter[str] for a Counter. Validators run on every read. A class that"
@@ -55,7 +60,12 @@ class NotStorableError(StateError):
 
 
 def with_round_trips(
-    serde: Serde[Any], what: str, step: str, *, keeps_shapes: bool = False
+    serde: Serde[Any],
+    what: str,
+    step: str,
+    *,
+    keeps_shapes: bool = False,
+    keeps_unset: bool = False,
 ) -> Serde[Any]:
     """A serde that checks every value, and raises `NotStorableError` for one that would change.
 
@@ -63,6 +73,8 @@ def with_round_trips(
         what: "state" or "value".
         keeps_shapes: see `shapes`; for stores, whose bytes no other program reads. Without it the
             bytes stay JSON, and keep no tuples.
+        keeps_unset: see `unset_fields`; for records on their way to a step, whose bytes are no
+            output. `keeps_shapes` implies it.
     """
     if not serde.needs_check:
         return serde
@@ -72,11 +84,14 @@ def with_round_trips(
     decode = serde.decode
     is_json = serde.format == "json"
     keeps_shapes = keeps_shapes and is_json
-    has_padding = is_json and not keeps_shapes and _may_need_padding(serde.type, what)
-    add_shape = with_shape if keeps_shapes else with_padding
-    has_shapes = keeps_shapes or has_padding
     # Only a type that pydantic writes has `encode_in_flight`, and its rules are not msgspec's.
     is_msgspec = is_json and serde.encode_in_flight is None
+    keeps_unset = is_json and not is_msgspec and (keeps_shapes or keeps_unset)
+    has_padding = (
+        is_json and not keeps_shapes and (keeps_unset or _may_need_padding(serde.type, what))
+    )
+    add_shape = with_shape if keeps_shapes else with_padding
+    has_shapes = keeps_shapes or has_padding
     is_exact = proof_for(serde.type, in_json=is_msgspec)
     shaped = proof_with_shapes(serde.type) if is_msgspec and has_shapes else None
     has_native_codec = is_native(encode) and is_native(decode)
@@ -94,24 +109,32 @@ def with_round_trips(
                 shape = shape_of_fields(value, shaped.fields)
                 return encoded if shape is None else add_shape(encoded, shape)
             after = decode(encoded)
-            if time_fields and (shape := shape_of_fields(value, time_fields)):
-                # Mostly that is the whole shape, which saves the search for it.
-                if is_unchanged(value, reshape(after, shape)):
-                    return add_shape(encoded, shape)
-                after = decode(encoded)
-            elif is_unchanged(value, after):
-                return encoded
-            if has_shapes and (shape := shape_of(value, after, with_tuples=keeps_shapes)):
-                encoded = add_shape(encoded, shape)
-                after = reshape(after, shape)
-                if is_unchanged(value, after):
-                    return encoded
-            loss: object = next(losses(value, after, what, is_msgspec=is_msgspec), None)
+            shape = checked_shape(value, encoded, after)
+            if keeps_unset and (unset := unset_fields(value, after)):
+                whole = add_shape(encoded, with_unset_fields(shape, unset))
+                if len(whole) <= _WITH_UNSET_MAX_BYTES:
+                    return whole
+            return encoded if shape is None else add_shape(encoded, shape)
         except ENCODING_ERRORS as error:
-            loss = error
-        if loss is not None:
+            raise NotStorableError(what, step, error) from None
+
+    def checked_shape(value: Any, encoded: bytes, after: Any) -> Shape | None:
+        """The shape that makes the decoded `after` equal to the value. Raises NotStorableError."""
+        if time_fields and (shape := shape_of_fields(value, time_fields)):
+            # Mostly that is the whole shape, which saves the search for it.
+            if is_unchanged(value, reshape(after, shape)):
+                return shape
+            after = decode(encoded)
+        elif is_unchanged(value, after):
+            return None
+        shape = shape_of(value, after, with_tuples=keeps_shapes) if has_shapes else None
+        if shape is not None:
+            after = reshape(after, shape)
+            if is_unchanged(value, after):
+                return shape
+        if loss := next(losses(value, after, what, is_msgspec=is_msgspec), None):
             raise NotStorableError(what, step, loss)
-        return encoded
+        return shape
 
     def decode_shaped(stored: bytes) -> Any:
         if 0 not in stored:

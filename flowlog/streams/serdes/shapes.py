@@ -1,8 +1,8 @@
-"""Preserves what JSON loses of a stored value: its tuples, time zones, and each deque's `maxlen`.
+"""Preserves what JSON loses of a stored value, which is called its shape.
 
-That extra data is the value's shape.
+That is its tuples, its time zones, each deque's `maxlen`, and the unset fields of pydantic models.
 
-Few values need it. It follows their JSON after a zero byte, which JSON never holds, and only the app
+Most values need none. It follows the JSON after a zero byte, which JSON never holds, and only the app
 reads it: queries and topics get the JSON alone.
 
     JSON … | 0 | MessagePack: [what the part is, [[name of an inner part, its shape], …]]
@@ -24,7 +24,8 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from .losses import SCALARS, defaults_of, parts_of, zone_name
+from .losses import SCALARS, defaults_of, parts_of, stored_name, zone_name
+from .unset_fields import UnsetFields, mark_unset
 
 Shape = tuple[str, Sequence[tuple[Any, Any]]]
 
@@ -33,6 +34,8 @@ _TUPLE: Final = "()"
 _MAXLEN: Final = "maxlen="
 _DEFAULT: Final = None
 """The name of the part that a `defaultdict` gives for a missing key."""
+_UNSET: Final = b""
+"""The name under which a value has its `UnsetFields`. No part has it, so earlier releases skip it."""
 _CACHED_PADDING_MAX_BYTES: Final = 2_000
 _TO_SPACE: Final = bytes.maketrans(b"01", b" \t")
 _FROM_SPACE: Final = bytes.maketrans(b" \t", b"01")
@@ -50,7 +53,7 @@ def shape_of(before: Any, after: Any, *, with_tuples: bool = True) -> Shape | No
         if type(part) in SCALARS or name not in old:
             continue
         if shape := shape_of(old[name], part, with_tuples=with_tuples):
-            inner.append((_text(name), shape))
+            inner.append((stored_name(name), shape))
     if (defaults := defaults_of(before, after)) and (shape := shape_of(*defaults)):
         inner.append((_DEFAULT, shape))
     kind = ""
@@ -78,6 +81,12 @@ def _kind_of(value: Any) -> str:
     if type(value) is deque and value.maxlen is not None:
         return f"{_MAXLEN}{value.maxlen}"
     return ""
+
+
+def with_unset_fields(shape: Shape | None, unset: UnsetFields) -> Shape:
+    """A value's shape that also says which fields were never set."""
+    kind, inner = shape or ("", ())
+    return kind, [*inner, (_UNSET, unset)]
 
 
 def with_shape(encoded: bytes, shape: Shape) -> bytes:
@@ -145,6 +154,9 @@ def in_zone(time: datetime, zone: str) -> datetime:
 def reshape(value: Any, shape: Shape) -> Any:
     """Give a decoded value its shape. Parts that its type has lost since are left out."""
     kind, inner = shape
+    if inner and inner[-1][0] == _UNSET:
+        *inner, (_, unset) = inner
+        mark_unset(value, unset)
     if inner:
         value = _with_shaped_parts(value, inner)
     if not kind:
@@ -167,7 +179,7 @@ def _with_shaped_parts(value: Any, inner: Sequence[tuple[Any, Shape]]) -> Any:
             attributes[name] = reshape(attributes[name], shape)
             return value
     parts = parts_of(value) or {}
-    by_text = {_text(key): key for key in parts}
+    by_text = {stored_name(key): key for key in parts}
     changed = {}
     for text, shape in inner:
         if text is _DEFAULT:
@@ -196,7 +208,3 @@ def with_parts(value: Any, changed: dict[Any, Any]) -> Any:
         else:
             object.__setattr__(value, name, part)
     return value
-
-
-def _text(name: Any) -> int | str:
-    return name if type(name) is int and abs(name) < 2**63 else str(name)
