@@ -44,6 +44,7 @@ from flowlog.streams.control.commands.recompute.recompute_plan import (
 from flowlog.streams.control.logs.connector_log import ConnectorLog
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.identity.step_digests import StepDigests
 from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
@@ -96,6 +97,7 @@ def _bring_up_to_date(
     link: DevLink, app: Any, admin: Admin, own: WorkerSettings, files: ReadFiles, started_s: float
 ) -> DevTargets | None:
     """Keep or recompute the state for this code. Return None if the follower runs the worker."""
+    digests = StepDigests(app.topology())  # Asking a source or a sink may change its fields.
     targets = DevTargets(
         app, admin, link.record_dir, lambda text: link.request("ask", text) == "yes"
     )
@@ -105,6 +107,7 @@ def _bring_up_to_date(
         record_dir=link.record_dir,
         state_dir=Path(own.state_dir or ""),
         earlier_ids=targets.earlier.ids,
+        digests=digests,
         code_files=files.changed,
     )
     question, edit = _Question(link, recompute), recompute.edit
