@@ -1,6 +1,7 @@
 """Decides whether `flowlog dev` or `flowlog run` replaces the rows that an earlier run's sinks wrote.
 
 If that run's topics and state are gone, the new run would otherwise write the same rows again.
+A data folder also takes back the targets that such a run has replaced or overwritten in the meantime.
 
 `drafts` then replaces them. Rows that stay meet the guard of every worker, `control/checks/doubled_rows.py`.
 A run does not wait for that: it says before it reads any input why it cannot replace them.
@@ -10,6 +11,7 @@ A sink's *target* is the table, file or other system that it writes to.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -27,7 +29,7 @@ from flowlog.streams.control.resources.connector_runs import (
     own_positions,
     stored_positions,
 )
-from flowlog.streams.control.resources.sink_starts import run_of, sink_id
+from flowlog.streams.control.resources.sink_starts import read_sink_commits, run_of, sink_id
 from flowlog.streams.control.resources.writer_records import (
     WriterRecord,
     WriterRecords,
@@ -45,9 +47,19 @@ from .whole_input import WHOLE_INPUT, whole_input_run
 if TYPE_CHECKING:
     from flowlog.streams.runtime.connectors.runner import Connectors
 
+log: Final = logging.getLogger("flowlog.run")
+
 _NEW_TARGET: Final = (
     "write to a new table or folder. If a run with --data has written the rows, and its folder"
     " still exists, name that folder"
+)
+_TWO_FOLDERS: Final = (
+    "%s also has the results of the data folder %s, and each overwrites the other's rows. To go on"
+    " from that folder, name it with --data; otherwise write to another target"
+)
+_MIXED: Final = "a run on other data may have overwritten rows of %s. To write them again, %s"
+_LACKS_OLD_ROWS: Final = (
+    "%s now lacks the rows that topic %s no longer has. A run without --data reads all input again"
 )
 
 
@@ -88,6 +100,8 @@ class EarlierRows:
             # A recompute notes the ids of whole runs too, but a later such run writes under them again.
             self._own_ids |= {*(record.sink_ids if record else ())} - {*self._whole_ids}
         self._unwritten: list[DeclaredSink] = []
+        self._overwritten: list[DeclaredSink] = []
+        """The sinks that write by key to a target that has rows of other writers too."""
         self._targets = dict(self._own.targets) if self._own else {}
         self._written: WriterRecord | None = None
 
@@ -97,7 +111,7 @@ class EarlierRows:
         Raises StateError if a target could get rows twice or lose some; ConnectorError if one is
         away.
         """
-        self._find_unwritten()
+        self._survey_targets()
         ids, risks = {*self._whole_ids}, list[str]()
         for record, sinks in self._earlier_writers():
             writer_risks = [] if record.data_id == WHOLE_INPUT else list(self._risks(record, sinks))
@@ -128,6 +142,7 @@ class EarlierRows:
                 )
             if is_replaced:
                 self.sinks.append(sink)
+        self._plan_overwritten(lambda risks: consent.yes, f"run with {consent.option('yes')}")
         self._note_plan()
 
     def _problem(self, target: TargetFacts, why: str) -> str:
@@ -146,7 +161,7 @@ class EarlierRows:
 
         `agrees`: gets what replacing the rows would do, if that is more than taking back old results.
         """
-        self._find_unwritten()
+        self._survey_targets()
         ids, risks, sinks = set[str](), list[str](), list[DeclaredSink]()
         for record, written in self._earlier_writers():
             if written := [sink for sink in written if not self._facts(sink, ()).is_shared]:
@@ -162,10 +177,47 @@ class EarlierRows:
         risks = list(dict.fromkeys(risks))
         if not risks or agrees(risks):
             self.ids, self.sinks, risks = ids, sinks, []
+        self._plan_overwritten(agrees, "start at a terminal, and agree")
         self._note_plan()
         if not risks:
             return ""
         return f"the rows of an earlier run stay, because replacing them would {'; '.join(risks)}"
+
+    def _plan_overwritten(self, agrees: Callable[[Sequence[str]], bool], how_to_agree: str) -> None:
+        """Choose the tables whose keys other data has overwritten since this data first wrote them.
+
+        Where the rows stay mixed, it only warns: both may have computed the same results.
+        """
+        for target in dict.fromkeys(sink.info.description for sink in self._overwritten):
+            sinks = [sink for sink in self._all_sinks if sink.info.description == target]
+            if sinks[0] in self.sinks:
+                continue
+            writers = [
+                record
+                for record in self._others.values()
+                if self._facts(sinks[0], record.sink_ids).has_own_offsets
+            ]
+            if present := [record for record in writers if not record.is_data_gone()]:
+                log.warning(_TWO_FOLDERS, target, Path(present[0].id_file).parents[1])
+                continue
+            if not (writers and self._targets.get(target)) or sinks[0] in self._unwritten:
+                continue
+            ids = set(self._current_ids()).union(*(record.sink_ids for record in writers))
+            facts = self._facts(sinks[0], ids)
+            if facts.has_other_rows or facts.is_shared or not all(map(self._can_rewrite, sinks)):
+                log.warning(
+                    _MIXED, target, f"run: flowlog sink resync FILE.py {sinks[0].name} --data DIR"
+                )
+                self._targets[target] = False
+                continue
+            risks = [risk for record in writers for risk in self._risks(record, sinks)]
+            if facts.added_count:
+                risks.append(added_rows(sinks[0], facts.added_count))
+            if risks and not agrees(risks):
+                log.warning(_MIXED, target, f"{how_to_agree}. That would {'; '.join(risks)}")
+            else:
+                self.ids |= ids
+                self.sinks += sinks
 
     def replaced_ids(self, record: CodeRecord) -> dict[str, Collection[str]]:
         """By sink, the ids whose rows the next drafts replace, also after a recompute; see
@@ -185,6 +237,9 @@ class EarlierRows:
 
     def note_replaced(self) -> None:
         """Record that the targets of `sinks` have only the rows of this data now."""
+        for sink in self.sinks:
+            if not (self._is_whole or sink.owns_topic or self._has_all_results(sink)):
+                log.warning(_LACKS_OLD_ROWS, sink.info.description, sink.topic.name)
         self._targets |= dict.fromkeys((sink.info.description for sink in self.sinks), True)
         self.sinks = []
         self._mark_waiting()
@@ -221,11 +276,29 @@ class EarlierRows:
             self._written = self._own
         return len(ids) == len(self._all_sinks)
 
-    def _find_unwritten(self) -> None:
-        clearable = (sink for sink in self._all_sinks if isinstance(sink.sink, ClearableSink))
-        self._unwritten = [
-            sink for sink in clearable if not self._facts(sink, self._own_ids).has_own_offsets
-        ]
+    def _survey_targets(self) -> None:
+        for sink in self._all_sinks:
+            if isinstance(sink.sink, ClearableSink):
+                target = self._facts(sink, self._own_ids)
+                if not target.has_own_offsets:
+                    self._unwritten.append(sink)
+                if target.loses_other_rows and not target.may_repeat_rows:
+                    self._overwritten.append(sink)
+
+    def _can_rewrite(self, sink: DeclaredSink) -> bool:
+        """Whether the sink has written results of this data, and can write all of them again."""
+        topic = self._admin.describe_topics([sink.topic.name]).get(sink.topic.name)
+        if topic is None:
+            return False
+        commits = read_sink_commits(self._admin, sink, topic.topic_id).values()
+        # A sink that starts over sets its offset back, but keeps its claim.
+        has_written = any(commit.offset or commit.claimed for commit in commits)
+        return has_written and self._has_all_results(sink)
+
+    def _has_all_results(self, sink: DeclaredSink) -> bool:
+        """Whether retention has deleted nothing from the sink's topic."""
+        ranges = self._admin.offset_ranges(self._admin.partitions([sink.topic.name]))
+        return all(offsets.start == 0 for offsets in ranges.values())
 
     def _earlier_writers(self) -> Iterator[tuple[WriterRecord, list[DeclaredSink]]]:
         """The writers whose data is gone, each with the sinks that have its rows.
@@ -234,11 +307,14 @@ class EarlierRows:
         """
         was_waiting = self._waiting_file is not None and self._waiting_file.exists()
         has_run = any(commit.offset > 0 for commit in self._admin.commits(self._topology.app))
-        if self._own is None or (has_run and not was_waiting):
+        if self._own is None:
             return
+        replacing = self._unwritten
+        if has_run and not was_waiting:
+            replacing = list(filter(self._can_rewrite, replacing))
         unknown = WriterRecord(WHOLE_INPUT, sink_ids=self._whole_ids)
         for record in {WHOLE_INPUT: unknown, **self._others}.values():
-            sinks = self._unwritten if record.is_data_gone() else []
+            sinks = replacing if record.is_data_gone() else []
             if sinks := [
                 sink for sink in sinks if self._facts(sink, record.sink_ids).has_own_offsets
             ]:
@@ -250,18 +326,27 @@ class EarlierRows:
         Each completes the sentence "Replacing them would".
         """
         sources = {declared.info.description: declared.source for declared in self._sources}
+        is_rewritten = all(map(self._can_rewrite, sinks))
+        if (
+            is_rewritten and record.data_id == WHOLE_INPUT
+        ):  # That run had replaced this data's rows.
+            return
         if record.has_other_input or record.files.keys() - sources.keys():
             yield "lose the rows of input that is not read again"
         for description, names in record.files.items():
             source = sources.get(description)
             present = source.unread({}) if names and isinstance(source, ListedSource) else ()
-            if source is not None and (gone := sorted({*names} - {*present})):
+            read = self._own.files.get(description, ()) if is_rewritten and self._own else ()
+            if source is not None and (gone := sorted({*names} - {*present, *read})):
                 yield f"lose the rows of {listed(gone)}, which the source no longer finds"
         for sink in sinks:
             target = self._facts(sink, record.sink_ids)
+            was_empty = record.targets.get(sink.info.description) or (
+                is_rewritten and self._targets.get(sink.info.description)
+            )
             if not target.is_local:
                 yield f"delete the rows of {sink.info.description}, which is on another machine"
-            elif not (target.keeps_other_rows or record.targets.get(sink.info.description)):
+            elif not (target.keeps_other_rows or was_empty):
                 yield _lost_rows(sink)
 
     def _note_plan(self) -> None:

@@ -1,7 +1,8 @@
 """Random events around `flowlog run --data`: python -m tests.e2e.file_story --seeds 20
 
 Files are added, late, corrected, replaced, copied, renamed, withdrawn and moved away; the lookup and the
-code are edited; the project moves; runs fail and are killed; `flowlog dev` and plain workers take turns.
+code are edited; the project moves; runs fail and are killed; `flowlog dev`, plain workers and runs
+without the data folder take turns.
 After each start that ends well, the tables and the sinks must be those of a model, which a fresh run
 confirms for every fifth seed. All the while, a reader must find each sink's earlier rows or the new ones.
 """
@@ -244,6 +245,10 @@ class Story:
             self.run_worker()
         elif luck < 0.45:
             self.start_on_other_data()
+        elif luck < 0.55:
+            self.run_whole_input()
+            take_back = self.run_dev if luck < 0.5 else self.run
+            take_back()
 
     def confirm_with_fresh_run(self) -> None:
         os.mkdir("fresh")
@@ -354,6 +359,12 @@ class Story:
         self._expect_refusal(app, None, "could write rows twice")
         with self._reading(), pytest.raises(FlowlogError, match="could write rows twice"):
             app.run_once()
+
+    def run_whole_input(self) -> None:
+        """A run of other code without the data folder replaces the rows of all sinks."""
+        self.log.append("whole input")
+        self._app(dict.fromkeys(STEPS, 100)).run_once(yes=True)
+        assert self.sinks() != self._wanted_sinks()
 
     def _expect_refusal(self, app: object, data_dir: str | None, message: str) -> None:
         before = self.sinks()

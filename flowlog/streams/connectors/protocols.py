@@ -230,6 +230,9 @@ class ListedSource(Protocol):
     """A source that can list its input without reading it, so that `App.caught_up` waits for it."""
 
     @property
+    def info(self) -> SourceInfo: ...
+
+    @property
     def delay_s(self) -> float:
         """For how long it may leave an item unread that it is going to read."""
         ...

@@ -83,5 +83,5 @@ def test_input_that_may_be_new_gets_a_warning_and_no_refusal(caplog):
     sources = sources_of_sinks(app.topology())
     assert sources.keys() == {"direct", "far"}
     writer = SimpleNamespace(appending_sinks=lambda: ["shop/direct/elsewhere"])
-    refuse_or_warn(app.topology().connectors[-1], writer, sources["direct"])
+    refuse_or_warn(app.topology().connectors[-1], writer, "new", sources["direct"])
     assert "will be there twice" in caplog.text

@@ -76,7 +76,7 @@ def has_rows_of_other_data(
 
 
 def refuse_or_warn(
-    sink: DeclaredSink, writer: SinkWriter, sources: Collection[ListedSource]
+    sink: DeclaredSink, writer: SinkWriter, topic_id: str, sources: Collection[ListedSource]
 ) -> None:
     """Stop a sink that `has_rows_of_other_data` if they are known to come from files that are read again.
 
@@ -91,17 +91,20 @@ def refuse_or_warn(
     )
     assert isinstance(writer, AppendingWriter), sink.name
     own_ids = [other for other in writer.appending_sinks() if other.startswith(f"{sink.app}/")]
-    present_files = {name for source in sources for name in source.unread({})}
-    repeated_files = present_files & files_read_for(own_ids)
+    coming_files = {name for source in sources for name in source.unread({})}
+    # The sink starts over, so it also writes the rows of files that were archived since.
+    descriptions = [source.info.description for source in sources]
+    coming_files |= files_read_for([sink_id(sink.app, sink.name, topic_id)], descriptions)
+    repeated_files = coming_files & files_read_for(own_ids)
     if not repeated_files:
         log.warning("%s. Input that is sent or read again will be there twice", problem)
         return
     raise StateError(
-        f"sink {sink.name} could write rows twice: {problem}, and its source reads"
+        f"sink {sink.name} could write rows twice: {problem}, and it would write those of"
         f" {min(repeated_files)} again",
         code="TARGET_NOT_EMPTY",
-        hint="delete those rows, or write to a new target. If the source has only new input, keep"
-        f" them: flowlog sink resync FILE.py {sink.name} --accept-gap",
+        hint="delete those rows, or write to a new target. If the files have new rows under their old"
+        f" names, keep them: flowlog sink resync FILE.py {sink.name} --accept-gap",
     )
 
 

@@ -70,13 +70,17 @@ class WriterRecords:
         return []
 
 
-def files_read_for(sink_ids: Collection[str]) -> set[str]:
-    """The files that were read for the sinks with these ids, wherever their app was started."""
+def files_read_for(sink_ids: Collection[str], sources: Collection[str] | None = None) -> set[str]:
+    """The files that were read for the sinks with these ids, wherever their app was started.
+
+    `sources`: only those of the sources with these descriptions.
+    """
     names: set[str] = set()
     with suppress(OSError):
         for record in _read_records(_root_folder().glob("*/*.json")):
             if not set(sink_ids).isdisjoint(record.sink_ids):
-                names.update(*record.files.values())
+                for source in record.files if sources is None else sources:
+                    names.update(record.files.get(source, ()))
     return names
 
 

@@ -201,7 +201,7 @@ class _SinkFeeder:
         if has_rows_of_other_data(
             self._admin, sink, self._writer, self._topic_id, orders.known_ids
         ):
-            refuse_or_warn(sink, self._writer, orders.sources)
+            refuse_or_warn(sink, self._writer, self._topic_id, orders.sources)
         self._referring = tables_referring_to(self._writer) if sink.is_table else ()
         self._events.read()  # Before the survey, so that no later resync goes unnoticed.
         self._move_count = self._resync_count()
