@@ -9,6 +9,7 @@ import sys
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from itertools import cycle
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -19,7 +20,7 @@ from examples.event_bank import app as bank
 from examples.event_bank.app import Deposit, Received, Sent, Transfer, Withdraw, accounts
 from flowlog.client.errors import ClientError
 from flowlog.testing.broker_process import BrokerProcess
-from tests.e2e.kafka_broker import single_node
+from tests.e2e.kafka_broker import KafkaCluster
 from tests.e2e.running_worker import read_committed
 from tests.e2e.worker_process import WorkerProcess
 from tests.waiting import stretched, wait_until
@@ -29,12 +30,15 @@ pytestmark = pytest.mark.e2e
 ROOT = Path(__file__).parents[2]
 KEYS = [f"account-{n}" for n in range(40)]
 CALLERS = 20
-BROKER = {
+GROUPS = {
     "group.initial.rebalance.delay.ms": "0",
     "group.min.session.timeout.ms": "500",
     "offsets.topic.num.partitions": "2",
-    "offsets.topic.replication.factor": "1",
     "transaction.state.log.num.partitions": "2",
+}
+BROKER = {
+    **GROUPS,
+    "offsets.topic.replication.factor": "1",
     "transaction.state.log.replication.factor": "1",
     "transaction.state.log.min.isr": "1",
 }
@@ -132,7 +136,9 @@ class Bank:
         assert tables == {key: (sums[key][0], sums[key][1] or None) for key in KEYS}
 
 
-def run_with_kills(broker, folder, *, commands, worker_kills, broker_kills):
+def run_with_kills(broker, folder, *, commands, worker_kills, broker_kills, nodes=()):
+    """`nodes`: those of a cluster, which are killed in turn."""
+    brokers = cycle(nodes or [broker])
     draw = random.Random(1)
     with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
         run = Bank(broker, folder, stack)
@@ -149,7 +155,7 @@ def run_with_kills(broker, folder, *, commands, worker_kills, broker_kills):
         for at, fault in enumerate(faults, 1):
             count = at * commands // (len(faults) + 1)
             wait_until(lambda n=count: has_answered(n), what=f"{count} outcomes", deadline_s=240)
-            victim = broker if fault == "broker" else draw.choice(workers)
+            victim = next(brokers) if fault == "broker" else draw.choice(workers)
             victim.kill()
             if fault == "worker" and draw.random() < 0.3:
                 victim.lose_disk()
@@ -198,8 +204,12 @@ def test_ten_thousand_commands(broker, tmp_path):
 @pytest.mark.slow
 @pytest.mark.kafka
 def test_ten_thousand_commands_on_apache_kafka(tmp_path):
-    with single_node(tmp_path / "kafka", BROKER) as node:
-        run_with_kills(node, tmp_path, commands=10_000, worker_kills=20, broker_kills=3)
+    """A single node that is killed can lose a commit's markers; see docs/reliability.md."""
+    with KafkaCluster(tmp_path / "kafka", GROUPS) as cluster:
+        nodes = list(cluster.brokers.values())
+        run_with_kills(
+            cluster, tmp_path, commands=10_000, worker_kills=20, broker_kills=3, nodes=nodes
+        )
 
 
 @pytest.mark.thorough
