@@ -104,6 +104,11 @@ def results(folder: Path, http: str) -> dict[str, object]:
     for name in (one["name"] for one in get("")["tables"]):
         found[name] = sorted(json.dumps(row, sort_keys=True) for row in get(f"/{name}")["entries"])
     with closing(sqlite3.connect(folder / "cafe.db")) as database:
-        found["columns"] = database.execute("pragma table_info(revenue)").fetchall()
-        found["sink"] = sorted(database.execute("select * from revenue"))
+        # Unlike a new table, an altered one has new columns at its end, and lets changed ones be NULL.
+        columns = (
+            "select name, type, pk from pragma_table_info('revenue') order by pk = 0, pk, name"
+        )
+        found["columns"] = database.execute(columns).fetchall()
+        names = ", ".join(column[0] for column in found["columns"])
+        found["sink"] = sorted(database.execute(f"select {names} from revenue"))
     return found
