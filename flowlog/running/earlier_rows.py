@@ -327,10 +327,8 @@ class EarlierRows:
         """
         sources = {declared.info.description: declared.source for declared in self._sources}
         is_rewritten = all(map(self._can_rewrite, sinks))
-        if (
-            is_rewritten and record.data_id == WHOLE_INPUT
-        ):  # That run had replaced this data's rows.
-            return
+        if is_rewritten and record.data_id == WHOLE_INPUT:
+            return  # That run had replaced this data's rows.
         if record.has_other_input or record.files.keys() - sources.keys():
             yield "lose the rows of input that is not read again"
         for description, names in record.files.items():
