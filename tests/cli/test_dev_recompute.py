@@ -63,7 +63,9 @@ class Cafe:
         self.dev.wait_line(f"^{file} changed")
 
     def totals(self) -> list[str]:
-        return [row[-1] for row in self.results()["sink"]]
+        found = self.results()
+        position = [name for name, _, _ in found["columns"]].index("value")
+        return [row[position] for row in found["sink"]]
 
     def of_fresh_run(self) -> dict[str, object]:
         folder = self.folder.with_name("fresh")
