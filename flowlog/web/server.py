@@ -9,7 +9,8 @@ import errno
 import logging
 import socket
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.ports import is_loopback
@@ -190,27 +191,71 @@ def listen(address: str, *, flag: str = "--http", protocol: str = "HTTP") -> soc
     Raises:
         ConfigError: the address cannot be read, or is taken.
     """
+    with _claim_and_listen(address, flag, protocol) as listener:
+        return listener
+
+
+@contextmanager
+def claimed_address(address: str) -> Iterator[str]:
+    """A definite HOST:PORT for a server that starts later, or restarts, in another process.
+
+    While inside, flowlog's processes pass this port by when they look for the next free one.
+
+    Raises:
+        ConfigError: the address cannot be read, or is taken.
+    """
+    with _claim_and_listen(address, "--http", "HTTP") as listener:
+        with listener:
+            port = listener.getsockname()[1]
+        yield join_address(parse_http(address)[0], port)
+
+
+@contextmanager
+def _claim_and_listen(address: str, flag: str, protocol: str) -> Iterator[socket.socket]:
+    """A listening socket, which the caller must close. Its port stays claimed while inside."""
     host, first, takes_next = parse_http(address, flag)
     last = min(first + PORTS_TRIED, 65535) if takes_next else first
     for port in range(first, last + 1):
-        try:
-            return _listen(host, port)
-        except OSError as error:
-            if error.errno == errno.EADDRINUSE and port < last:
-                log.info("port %d is taken", port)
-                continue
-            raise ConfigError(
-                f"cannot serve {protocol} at {join_address(host, port)}:"
-                f" {(error.strerror or str(error)).lower()}",
-                hint=f"{flag} {join_address(host, port)}+ takes the next free port",
-            ) from None
-    raise AssertionError("there is a port to try")
+        with ExitStack() as claims:
+            try:
+                _claim(host, port, claims, is_needed=takes_next)
+                listener = _listen(host, port)
+            except OSError as error:
+                if error.errno == errno.EADDRINUSE and port < last:
+                    log.info("port %d is taken", port)
+                    continue
+                raise ConfigError(
+                    f"cannot serve {protocol} at {join_address(host, port)}:"
+                    f" {(error.strerror or str(error)).lower()}",
+                    hint=f"{flag} {join_address(host, port)}+ takes the next free port",
+                ) from None
+            yield listener
+            return
+
+
+def _claim(host: str, port: int, claims: ExitStack, *, is_needed: bool) -> None:
+    """Claim the port, by binding a UDP socket with the same number, which `claims` closes.
+
+    That does not hinder a TCP server, and it ends with the process, however that ends. Where UDP
+    is not allowed, the port stays unclaimed.
+
+    Raises:
+        OSError: the claim is needed, and somebody else has it.
+    """
+    try:
+        claims.enter_context(socket.socket(_family(host), socket.SOCK_DGRAM)).bind((host, port))
+    except OSError as error:
+        if is_needed and error.errno == errno.EADDRINUSE:
+            raise
+
+
+def _family(host: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in host else socket.AF_INET
 
 
 def _listen(host: str, port: int) -> socket.socket:
     """Two sockets can be bound to one port, but only one can listen."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    listener = socket.socket(family, socket.SOCK_STREAM)
+    listener = socket.socket(_family(host), socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((host, port))

@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from queue import Empty
+from unittest.mock import Mock
 
 import pytest
 
@@ -152,3 +153,17 @@ def test_the_app_answers_where_http_says(
         assert run("dev", str(app), "--http", f"{http}+", "--http-allow-host", "a.example")[0] == 0
     assert int(started[0].split(":")[1]) > int(http.split(":")[1])
     assert os.environ[ALLOW_HOSTS] == "a.example"
+
+
+def test_sessions_whose_workers_do_not_listen_yet_get_different_ports(monkeypatch) -> None:
+    port = free_port()
+    monkeypatch.setattr("flowlog.cli.processes.session.DEFAULT_HTTP", f"127.0.0.1:{port}+")
+    monkeypatch.setattr("flowlog.cli.processes.session.Child", Mock())
+    first, second, later = (session(bootstrap="", temporary=False) for _ in range(3))
+    with closing(first), closing(second):
+        first.start_worker("app.py")
+        second.start_worker("app.py")
+        assert first.http == f"127.0.0.1:{port}" != second.http
+    with closing(later):
+        later.start_worker("app.py")
+        assert later.http == first.http

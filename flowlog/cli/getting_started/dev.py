@@ -9,7 +9,7 @@ import logging
 import os
 import signal
 import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from pathlib import Path
 from typing import Final
 
@@ -36,11 +36,11 @@ from flowlog.cli.processes.dev_link import REPLACED
 from flowlog.cli.processes.reloading import Reloader, TerminalKeyboard
 from flowlog.cli.processes.session import STORE_URL, DevSession, wait_event
 from flowlog.cli.processes.watching import Watcher, forget_bytecode
-from flowlog.client.settings import Address, parse_property
+from flowlog.client.settings import parse_property
 from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.console.mount import chosen_mode
 from flowlog.errors import FlowlogError
-from flowlog.web.server import WebServer, listen, parse_http
+from flowlog.web.server import WebServer, claimed_address
 
 REGISTRY_PORT: Final = 8081
 
@@ -127,8 +127,8 @@ def command(
         settings=settings,
         broker_http=broker_http,
     )
-    session.http = "" if http is None else _free_address(http)
-    with stop_signals(session.events):
+    address = nullcontext("") if http is None else claimed_address(http)
+    with address as session.http, stop_signals(session.events):
         return _run(session, app, target, reload=not no_reload, recomputes=not keep_state)
 
 
@@ -152,12 +152,6 @@ def _check_last_recompute(data_dir: Path, *, keep_state: bool) -> None:
             f"warning: {problem}, so flowlog worker cannot go on with this data."
             " First run this command once with the app"
         )
-
-
-def _free_address(http: str) -> str:
-    """HOST:PORT with a definite port, which the app keeps when it restarts."""
-    with listen(http) as listener:
-        return str(Address(parse_http(http)[0], listener.getsockname()[1]))
 
 
 def _run(

@@ -8,7 +8,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import IO, Final, Self
@@ -17,8 +17,10 @@ from flowlog.base.logs import text_lines
 from flowlog.base.ports import free_port, free_ports
 from flowlog.base.text_files import data_path
 from flowlog.cli.common.http_options import http_arguments
+from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.errors import FlowlogError
 from flowlog.running.data_folder import DataFolder, FolderLock, Holder, end_sessions_of_last_run
+from flowlog.web.server import claimed_address
 
 from .children import (
     STOP_SECONDS,
@@ -35,7 +37,6 @@ from .dev_link import UNDER_DEV, ChildLink, Role
 READY_SECONDS: Final = 30.0
 BREAKPOINT_MAX_MS: Final = 86_400_000
 """The longest poll interval there is. After it, the worker repeats the batch."""
-QUERY_PORT: Final = 6066
 _ADDRESS: Final = re.compile(r"(\[[0-9a-f:]+\]|[\w.-]+):(\d+)")
 
 # For local development: no initial rebalance delay, and topics are created on demand.
@@ -93,6 +94,7 @@ class DevSession:
         self._arguments: dict[str, list[str]] = {}
         self._brokers: dict[str, Child] = {}
         self._lock: FolderLock | None = None
+        self._claims = ExitStack()
 
     def __enter__(self) -> Self:
         if self._chosen_dir is None:
@@ -130,7 +132,7 @@ class DevSession:
         return child
 
     def _start_app(self, app: str, link: ChildLink | None) -> Child:
-        self.http = self.http or f"127.0.0.1:{free_port(QUERY_PORT)}"
+        self.http = self.http or self._claims.enter_context(claimed_address(DEFAULT_HTTP))
         state_dir = str(self.data_dir / "state")
         addresses = ["-b", self.bootstrap, "-X", "security.protocol=plaintext", "--http", self.http]
         registry = {"FLOWLOG_REGISTRY": self.registry} if self.registry else {}
@@ -174,6 +176,7 @@ class DevSession:
         for child in (self.worker, *self._linked, *self._brokers.values()):
             if child is not None:
                 child.finish(kill_after_s=0)
+        self._claims.close()
         lock, self._lock = self._lock, None
         if lock is not None:
             lock.close()

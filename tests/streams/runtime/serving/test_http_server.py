@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
+from flowlog.base.ports import free_port
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.streams.runtime.serving.http_server import HttpServer
-from flowlog.web.server import listen
+from flowlog.web.server import claimed_address, listen
 
 
 def test_the_next_free_port_is_taken_only_where_that_was_asked_for() -> None:
@@ -36,6 +37,28 @@ def test_a_port_that_is_bound_and_not_listened_at_is_found_free_by_nobody_else()
         address = f"127.0.0.1:{other.getsockname()[1]}"
         with listen(address), pytest.raises(OSError, match="in use"):
             other.listen()
+
+
+def test_a_claimed_port_is_left_to_the_server_that_names_it_until_the_claim_ends() -> None:
+    port = free_port()
+    search = f"127.0.0.1:{port}+"
+    with claimed_address(search) as address:
+        assert address == f"127.0.0.1:{port}"
+        with claimed_address(search) as other_address, listen(search) as other_server:
+            assert other_address != address
+            assert other_server.getsockname()[1] > port
+        with listen(address) as own_server:
+            assert own_server.getsockname()[1] == port
+    with listen(search) as later_server:
+        assert later_server.getsockname()[1] == port
+
+
+def test_a_named_port_can_be_claimed_although_another_program_uses_its_number_for_udp() -> None:
+    port = free_port()
+    with socket.socket(type=socket.SOCK_DGRAM) as other_program:
+        other_program.bind(("127.0.0.1", port))
+        with claimed_address(f"127.0.0.1:{port}") as address:
+            assert address == f"127.0.0.1:{port}"
 
 
 def test_a_worker_at_all_addresses_tells_one_that_others_reach() -> None:
