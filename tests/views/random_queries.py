@@ -90,7 +90,7 @@ class Queries(Values):
                 Value(f"{self._of('min', 'max', 'any_value')}({other.sql})", other.kind),
                 Value(f"quantile_disc({other.sql}, 0.5)", other.kind),
                 Value(f"count(distinct {other.sql})"),
-                Value(f"sum({self._column(scope, DECIMAL)})", DECIMAL),
+                self._decimal_sum(scope),
             ),
             self._of(
                 Value(f"round(997 * avg({self._of('', 'distinct ')}{number}) + 1e-6)::bigint"),
@@ -113,6 +113,14 @@ class Queries(Values):
         scope = [*groups, *groups, *aggregates]
         tail = f" group by {keys or '()'}"
         return scope, tail + (f" having {self._condition(scope)}" if self._chance(0.3) else "")
+
+    def _decimal_sum(self, scope: list[Value]) -> Value:
+        """A sum that has two digits after the point, as a price has.
+
+        Where a sum with fewer meets a price, as in a UNION, DuckDB rounds the price. A view keeps its digits.
+        """
+        term = self._column(scope, DECIMAL)
+        return Value(f"sum({term})" if term.endswith(".price") else f"sum({term} + 0.00)", DECIMAL)
 
     def _with_partitions(self, scope: list[Value]) -> tuple[list[Value], str]:
         """Aggregates over whole partitions, and the WINDOW that one of them names."""
