@@ -18,7 +18,7 @@ from tests.waiting import stretched
 
 RELEASES = tuple(Path(__file__).with_name("releases.txt").read_text().split())
 """The released commits, the oldest first. The scripts install those of the same list."""
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES[:6]
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES[:7]
 LAST, TREE = RELEASES[-1], "tree"
 WAIT_S = 120
 QUICK = {
