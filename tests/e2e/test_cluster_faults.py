@@ -31,6 +31,7 @@ from tests.e2e.kill.slices import LIGHT_LOAD
 from tests.e2e.kill.transactions import TRANSACTORS, Transactor
 from tests.e2e.kill.unsafe_producer import UnsafeProducer
 from tests.e2e.zombies.raw_producer import RawProducer
+from tests.negative_controls import expect_shown
 from tests.waiting import wait_until
 
 SEED = 2
@@ -100,7 +101,7 @@ def test_each_fault_takes_records_that_only_their_leader_has_acknowledged(
     broken = broken_by(
         tmp_path, fault, rounds=rounds, acks="1", module="tests.e2e.kill.late_copies"
     )
-    assert any(line.startswith("lost") for line in broken), broken
+    expect_shown(any(line.startswith("lost") for line in broken), broken)
 
 
 @pytest.mark.slow
@@ -136,11 +137,12 @@ def test_each_fault_loses_or_doubles_records_of_an_unsafe_producer(
             while error not in errors and wait([harm], timeout=0.2).not_done:
                 errors |= scene.write_errors()
         harm.result()
-        assert error in errors
         brokers.start()
         scene.wait_in_sync()
         wait_until(lambda: not scene.write_errors(), what="writing after the fault")
-        assert finding in producer.findings()
+        findings = producer.findings()
+        expect_shown(error in errors, errors)
+        expect_shown(finding in findings, findings)
     finally:
         brokers.stop()
 
@@ -157,7 +159,8 @@ def test_without_fsync_a_power_cut_of_all_brokers_takes_records_and_no_topic(
         brokers.scene.wait_for_writes()
         brokers.kill()
         brokers.start()
-        assert read_topic(brokers.bootstrap, PROBES, 1) == {0: []}
+        partitions = read_topic(brokers.bootstrap, PROBES, 1)
+        expect_shown(partitions == {0: []}, partitions)
     finally:
         brokers.stop()
 
@@ -181,7 +184,9 @@ def test_a_power_cut_of_one_broker_takes_records_that_have_no_other_replica(
         wait_until(producer.writes_cleanly, what="a clean history before the fault")
         brokers.kill()
         brokers.start()
-        assert producer.findings() == findings
+        found = producer.findings()
+        assert found <= findings
+        expect_shown(found == findings, found)
     finally:
         brokers.stop()
 
@@ -212,4 +217,4 @@ def test_delayed_requests_break_transactions_of_version_1(flowlog_cluster: Clust
         while history.counts["delayed requests"] < 40:
             transactor.step()
     transactor.finish()
-    assert history.complaints
+    expect_shown(history.complaints, history.complaints)

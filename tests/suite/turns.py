@@ -6,6 +6,9 @@ is among them. Seeds in a list were chosen for a reason, and all run.
 
 A function that has only `slow` cases runs its first case, in one of `SLOW_TURNS` turns and in the
 turn `release`. So put the smallest case first.
+
+Each function that is not `slow` has a first case in each of its suites. The turn's other cases
+are its further cases, and only they give way to `--deadline`. `--cases` runs either part.
 """
 
 import time
@@ -15,40 +18,36 @@ from hashlib import sha256
 
 import pytest
 
+from tests.e2e.clients.cache import cache_folder
+from tests.negative_controls import NotShownError
 from tests.waiting import stretched
 
 CASE_TURNS = 3
 SLOW_TURNS = 16
-SLOW_BUDGET_S = 180
-"""A process that has spent this long on the slow tests of a numbered turn starts no more of them."""
 SLOW_TIMEOUT_S = 600
 SUITE_MARKERS = {"thorough", "kafka", "servers", "browser"}
 
-BY_CHANCE = (
-    "tests/e2e/test_cluster_faults.py::test_each_fault_*",
-    "tests/e2e/test_cluster_faults.py::test_*a_power_cut_*",
-    "tests/e2e/test_cluster_faults.py::test_delayed_requests_break_*",
-    "tests/broker/*::test_a_planted_bug_is_found",
-    "tests/broker/*::test_a_last_stable_offset_that_passes_*",
-)
-"""Slow functions that need a bug to show, which may not happen under load or with fixed examples.
-
-They must run in a numbered turn, and must also find their bug in a release."""
 ONLY_IN_A_RELEASE = "tests/e2e/test_mixed_cluster.py::*", "*::test_superset_*"
 """Slow functions that get no numbered turn, because no script installs what they need."""
 
 
 def pytest_addoption(parser):
     parser.addoption("--turn", help="a number, or 'release'; without it, all cases run")
+    parser.addoption("--cases", choices=("first", "further"), help="only this part of the turn")
+    parser.addoption(
+        "--deadline", type=float, help="no further case starts after this time, in Unix seconds"
+    )
 
 
 def pytest_configure(config):
-    name = config.option.turn
-    if name is None:
+    option = config.option
+    if option.turn is None:
+        if option.cases or option.deadline:
+            raise pytest.UsageError("--cases and --deadline need a --turn")
         return
-    if name != "release" and not name.isdecimal():
-        raise pytest.UsageError(f"a turn is a number or 'release', not {name!r}")
-    config.pluginmanager.register(Turn(name))
+    if option.turn != "release" and not option.turn.isdecimal():
+        raise pytest.UsageError(f"a turn is a number or 'release', not {option.turn!r}")
+    config.pluginmanager.register(Turn(option.turn, option.cases, option.deadline))
 
 
 def function_of(item):
@@ -74,6 +73,14 @@ def takes_turns(item):
     return any(axis[:1] == ("seed",) and isinstance(axis[-1], range) for axis in axes)
 
 
+def by_suite(cases):
+    suites = defaultdict(list)
+    for case in cases:
+        markers = frozenset(marker.name for marker in case.iter_markers())
+        suites[markers & SUITE_MARKERS].append(case)
+    return suites.values()
+
+
 def values_of(item):
     return {(name, repr(value)) for name, value in item.callspec.params.items() if name != "seed"}
 
@@ -90,11 +97,17 @@ def cases_of_turn(cases, number):
     return chosen
 
 
+def failure_mark(item):
+    """A file that exists while the case's last run on this machine has failed, in any checkout."""
+    return cache_folder() / "failed-cases" / str(stable_hash(item.nodeid))
+
+
 class Turn:
-    def __init__(self, name):
-        self.name = name
+    def __init__(self, name, part, deadline_s):
+        self.name, self.part, self.deadline_s = name, part, deadline_s
         self.is_release = name == "release"
-        self.slow_s = 0.0
+        self.first_cases = set()
+        self.failed_cases = set()
         self.left_out = defaultdict(Counter)
         """For each reason, the number of cases of each function."""
 
@@ -103,27 +116,28 @@ class Turn:
 
     @pytest.hookimpl(wrapper=True)
     def pytest_collection_modifyitems(self, config, items):
-        # The choice comes before all other filters, so that `-k` or `--passed` does not change it.
+        # The choice is among all cases, so that `-k` or `--passed` does not change it.
         functions = defaultdict(list)
         for item in items:
             functions[function_of(item)].append(item)
             if is_slow(item) and not self.is_release:
                 item.add_marker(pytest.mark.timeout(stretched(SLOW_TIMEOUT_S)), append=False)
-                if matches(function_of(item), BY_CHANCE):
-                    misses = AssertionError, pytest.fail.Exception
-                    item.add_marker(
-                        pytest.mark.xfail(reason="by chance", raises=misses, strict=False)
-                    )
+        yield  # Other plugins add markers, and filter.
         reasons = {}
         for cases in functions.values():
             reasons.update(self.slow_cases_left_out(cases))
-            reasons.update(self.other_cases_left_out(cases))
-        yield
-        left_out = [item for item in items if item in reasons]
+            for suite_cases in by_suite(case for case in cases if not is_slow(case)):
+                reasons.update(self.other_cases_left_out(suite_cases))
+                self.first_cases.add(next(case for case in suite_cases if case not in reasons))
+        left_out = [item for item in items if item in reasons or not self.is_in_part(item)]
         for item in left_out:
-            item.user_properties.append(("left out", reasons[item]))
+            if item in reasons and self.is_in_part(item):
+                item.user_properties.append(("left out", reasons[item]))
         config.hook.pytest_deselected(items=left_out)
-        items[:] = [item for item in items if item not in reasons]
+        items[:] = [item for item in items if item not in reasons and self.is_in_part(item)]
+
+    def is_in_part(self, item):
+        return self.part in (None, "first" if item in self.first_cases else "further")
 
     def slow_cases_left_out(self, cases):
         slow_cases = list(filter(is_slow, cases))
@@ -143,32 +157,53 @@ class Turn:
         return None
 
     def other_cases_left_out(self, cases):
-        by_suite = defaultdict(list)
-        for case in cases:
-            if not self.is_release and not is_slow(case) and takes_turns(case):
-                markers = frozenset(marker.name for marker in case.iter_markers())
-                by_suite[markers & SUITE_MARKERS].append(case)
-        left_out = set()
-        for group in by_suite.values():
-            left_out |= set(group) - set(cases_of_turn(group, int(self.name)))
+        """Of the cases that a function has in one suite, those that have another turn."""
+        taking_turns = list(filter(takes_turns, cases))
+        if self.is_release or not taking_turns:
+            return {}
+        left_out = set(taking_turns) - set(cases_of_turn(taking_turns, int(self.name)))
         return dict.fromkeys(left_out, "these seeds and combinations have another turn")
 
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self, item):
+        is_late = self.deadline_s is not None and time.time() > self.deadline_s
+        if is_late and item not in self.first_cases and not failure_mark(item).exists():
+            item.user_properties.append(("left out", "the deadline had passed"))
+            pytest.skip("the deadline has passed")
+
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_protocol(self, item):
-        if self.is_release or not is_slow(item):
-            return (yield)
-        if self.slow_s > SLOW_BUDGET_S:
-            item.add_marker(pytest.mark.skip(f"the time for slow tests is up: {item.nodeid}"))
-        start_s = time.monotonic()
+    def pytest_runtest_call(self):
         try:
             return (yield)
-        finally:
-            self.slow_s += time.monotonic() - start_s
+        except NotShownError as error:
+            if self.is_release:
+                raise
+            pytest.xfail(str(error))
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self, item):
+        report = yield
+        if item not in self.first_cases:
+            mark = failure_mark(item)
+            if report.failed:
+                self.failed_cases.add(item)
+                mark.parent.mkdir(parents=True, exist_ok=True)
+                mark.write_text(item.nodeid)
+            elif report.when == "teardown" and item not in self.failed_cases:
+                mark.unlink(missing_ok=True)
+        return report
+
+    def pytest_runtest_logreport(self, report):
+        if report.when == "setup":
+            self.count_if_left_out(report)
 
     def pytest_deselected(self, items):
         for item in items:
-            if reason := dict(item.user_properties).get("left out"):
-                self.left_out[reason][function_of(item)] += 1
+            self.count_if_left_out(item)
+
+    def count_if_left_out(self, case):
+        if reason := dict(case.user_properties).get("left out"):
+            self.left_out[reason][function_of(case)] += 1
 
     def pytest_terminal_summary(self, terminalreporter):
         for reason, counts in sorted(self.left_out.items()):

@@ -43,6 +43,7 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
 from tests.broker.storage.conftest import is_refused
 from tests.fakes.files import MemoryFiles
+from tests.negative_controls import shown_by
 
 from .small_logs import move_recovery_point
 
@@ -439,5 +440,5 @@ def test_a_planted_bug_is_found(
     plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
-    with pytest.raises((AssertionError, FlowlogError, KafkaError, OSError)):
+    with shown_by(AssertionError, FlowlogError, KafkaError, OSError):
         run_state_machine_as_test(LogUnderCrashes, settings=HUNT)

@@ -48,6 +48,7 @@ from flowlog.records.builder import build_batch
 from flowlog.records.markers import ControlType, EndTransactionMarker, read_end_marker
 from flowlog.records.record import Record
 from tests.fakes.files import MemoryFiles
+from tests.negative_controls import shown_by
 
 from .committed import committed_records
 from .small_logs import move_recovery_point
@@ -473,5 +474,5 @@ def test_a_planted_bug_is_found(
     plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
-    with pytest.raises((AssertionError, FlowlogError, OSError)):
+    with shown_by(AssertionError, FlowlogError, OSError):
         run_state_machine_as_test(TransactionsUnderCrashes, settings=HUNT)

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, run_state_machine_as_test
 
 from flowlog.broker.replication.partition import Partition
+from tests.negative_controls import shown_by
 
 from .log_machine import TransactionsInRealLogs
 from .machine import PARTITIONS, TransactionsUnderEverything
@@ -65,7 +66,7 @@ def test_a_planted_bug_is_found(plant: Any, monkeypatch: pytest.MonkeyPatch) -> 
     plant(monkeypatch)
     is_rare = plant in (the_next_producer_id_is_not_stored, used_up_epochs_begin_again)
     machine = TransactionsInTheLastEpoch if is_rare else TransactionsUnderEverything
-    with pytest.raises(AssertionError):
+    with shown_by(AssertionError):
         run_state_machine_as_test(machine, settings=HUNT)
 
 
@@ -74,5 +75,5 @@ def test_a_last_stable_offset_that_passes_what_is_open_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Partition, "last_stable_offset", property(lambda self: self.high_watermark))
-    with pytest.raises(AssertionError):
+    with shown_by(AssertionError):
         run_state_machine_as_test(TransactionsInRealLogs, settings=HUNT)

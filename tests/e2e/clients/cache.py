@@ -20,7 +20,9 @@ def skip_unless_ci(reason: object) -> NoReturn:
     """Skip a test whose tool is missing or cannot be built. In CI, fail it."""
     import pytest
 
-    (pytest.fail if os.environ.get("FLOWLOG_CI") else pytest.skip)(str(reason))
+    if os.environ.get("FLOWLOG_CI"):
+        raise UnavailableError(str(reason))
+    pytest.skip(str(reason))
 
 
 def require(*tools: str) -> None:
@@ -47,7 +49,7 @@ def made(name: str, sources: Iterable[Path], make: Callable[[Path], None]) -> Pa
     digest = hashlib.sha256()
     for source in sorted(sources):
         digest.update(source.name.encode() + b"\0" + source.read_bytes())
-    folder = _root() / name / digest.hexdigest()[:16]
+    folder = cache_folder() / name / digest.hexdigest()[:16]
     if folder.exists():
         return folder
     fresh = folder.with_name(f"{folder.name}.{os.getpid()}")
@@ -85,6 +87,6 @@ def run(command: Sequence[str], folder: Path, *, timeout_s: float, **variables: 
         raise UnavailableError(f"{command[0]} did not end within {timeout_s:.0f} s") from error
 
 
-def _root() -> Path:
+def cache_folder() -> Path:
     base = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
     return Path(base) / "flowlog-tests"

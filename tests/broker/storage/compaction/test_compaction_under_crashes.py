@@ -43,6 +43,7 @@ from flowlog.records.batch import Codec, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
 from tests.fakes.files import MemoryFiles
+from tests.negative_controls import shown_by
 
 TOPIC_ID = uuid.UUID(int=9)
 RETENTION_MS = 1_000
@@ -380,7 +381,7 @@ def test_a_planted_bug_is_found(
     search = settings(
         QUICK, max_examples=5_000, phases=[Phase.generate], database=None, derandomize=True
     )
-    with pytest.raises((AssertionError, FlowlogError, KafkaError, OSError, KeyError)):
+    with shown_by(AssertionError, FlowlogError, KafkaError, OSError, KeyError):
         run_state_machine_as_test(CompactionUnderCrashes, settings=search)
 
 

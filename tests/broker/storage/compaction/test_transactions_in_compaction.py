@@ -46,6 +46,7 @@ from flowlog.records.markers import ControlType, EndTransactionMarker
 from flowlog.records.record import Record
 from tests.broker.storage.committed import committed_records
 from tests.fakes.files import MemoryFiles
+from tests.negative_controls import shown_by
 
 TOPIC_ID = uuid.UUID(int=9)
 RETENTION_MS = 1_000
@@ -379,5 +380,5 @@ def test_a_planted_bug_is_found(
     hunt = settings(
         QUICK, max_examples=5_000, phases=[Phase.generate], database=None, derandomize=True
     )
-    with pytest.raises((AssertionError, FlowlogError, KafkaError, OSError, KeyError)):
+    with shown_by(AssertionError, FlowlogError, KafkaError, OSError, KeyError):
         run_state_machine_as_test(CompactedTransactions, settings=hunt)
