@@ -11,6 +11,7 @@ from __future__ import annotations
 import gc
 import logging
 import os
+import random
 import signal
 from pathlib import Path
 from unittest.mock import Mock
@@ -25,22 +26,29 @@ from flowlog.base.logs import LogHandler
 from flowlog.broker.background_tasks import failure_counts
 from flowlog.records import native
 from flowlog.testing import broker_process
+from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
+from tests.e2e.kafka_broker import NEWEST, OLDER, running_kafka
+from tests.external_broker import ExternalBroker
 from tests.suite.cpu_time import Recorder
+from tests.suite.shared_servers import shared_server
 from tests.waiting import stretched
 
 pytest_plugins = [
     "tests.suite.costly",
     "tests.suite.failures",
     "tests.suite.forking",
+    "tests.suite.isolation",
     "tests.suite.parallel",
     "tests.suite.passed",
+    "tests.suite.preloading",
     "tests.suite.turns",
 ]
 
 # Otherwise AWS libraries may ask a cloud's metadata service for credentials or a region.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
+EXTERNAL_BOOTSTRAP = os.environ.get("FLOWLOG_TEST_BOOTSTRAP")
 SLOW_TIMEOUT_S = 3_600
 """For tests marked `slow`. All others have the timeout in pyproject.toml."""
 
@@ -88,6 +96,12 @@ def pytest_sessionstart(session: pytest.Session) -> None:
         providers._get_local_constants = providers.Constants
 
 
+def pytest_runtest_call(item: pytest.Item) -> None:
+    """With fixed examples, a test that draws a seed also gets the same one throughout a turn."""
+    if settings().derandomize:
+        random.seed(f"{item.config.option.turn} {item.nodeid}")
+
+
 def pytest_collection_finish() -> None:
     gc.freeze()  # Modules and collected tests stay to the end: do not scan them again.
     # A worker in a thread of the tests would undo that, and each later one would scan them all.
@@ -100,21 +114,27 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.timeout(stretched(SLOW_TIMEOUT_S)))
 
 
-@pytest.fixture(scope="session")
-def kafka(tmp_path_factory):
-    """One node of Apache Kafka 4, for tests marked `kafka`."""
-    from tests.e2e.kafka_broker import single_node
+@pytest.fixture(scope="module")
+def flowlog_broker(tmp_path_factory):
+    """A new broker for each file, unless `FLOWLOG_TEST_BOOTSTRAP` names one."""
+    if EXTERNAL_BOOTSTRAP:
+        yield ExternalBroker(EXTERNAL_BOOTSTRAP)
+        return
+    with BrokerProcess(tmp_path_factory.mktemp("broker"), BROKER_PROPERTIES) as broker:
+        yield broker
 
-    with single_node(tmp_path_factory.mktemp("kafka"), BROKER_PROPERTIES) as node:
+
+@pytest.fixture(scope="session")
+def kafka(pytestconfig):
+    """One node of Apache Kafka 4, for tests marked `kafka`. Earlier files have left topics there."""
+    with shared_server(pytestconfig, running_kafka, NEWEST) as node:
         yield node
 
 
 @pytest.fixture(scope="session")
-def older_kafka(tmp_path_factory):
+def older_kafka(pytestconfig):
     """As `kafka`, in version 3: it has only classic groups and the first transaction protocol."""
-    from tests.e2e.kafka_broker import OLDER, single_node
-
-    with single_node(tmp_path_factory.mktemp("kafka"), BROKER_PROPERTIES, OLDER) as node:
+    with shared_server(pytestconfig, running_kafka, OLDER) as node:
         yield node
 
 
@@ -128,12 +148,6 @@ def older_kafka(tmp_path_factory):
 def each_broker(request):
     """Runs a test on flowlog's broker and on both versions of Apache Kafka."""
     return request.getfixturevalue(request.param)
-
-
-@pytest.fixture(autouse=True, scope="session")
-def _own_state_folder(tmp_path_factory):
-    """`flowlog dev` and `flowlog run` keep records there."""
-    os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
 
 
 @pytest.fixture(autouse=True)

@@ -14,16 +14,16 @@ from .local_broker import LocalBroker
 
 RAM_DISK = "/dev/shm"
 RAM_DISK_FREE_BYTES = 4 * 1024**3
+HAS_TMPDIR = "TMPDIR" in os.environ
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _ram_disk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+def _ram_disk() -> Iterator[None]:
     """Keep temporary files in memory if there is room, unless TMPDIR is set.
 
     Waiting for fsync proves nothing here: power cuts are simulated with `MemoryFiles`.
     """
-    tmp_path_factory.getbasetemp()  # Chosen at its first use; it outlives the run, so keep it on disk.
-    is_usable = "TMPDIR" not in os.environ and os.access(RAM_DISK, os.W_OK)
+    is_usable = not HAS_TMPDIR and os.access(RAM_DISK, os.W_OK)
     with pytest.MonkeyPatch.context() as patch:
         if is_usable and shutil.disk_usage(RAM_DISK).free >= RAM_DISK_FREE_BYTES:
             patch.setattr(tempfile, "tempdir", RAM_DISK)

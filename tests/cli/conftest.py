@@ -14,8 +14,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from flowlog.cli.main import main
-from tests.own_broker import ExternalBroker
-from tests.own_broker import flowlog_broker as flowlog_broker
+from tests.external_broker import ExternalBroker
 
 
 @pytest.fixture(autouse=True)

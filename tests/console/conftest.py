@@ -1,4 +1,4 @@
-"""A console on the session's broker, spoken to by plain HTTP."""
+"""A console on the file's broker, spoken to by plain HTTP."""
 
 import httpx
 import pytest

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing
+from functools import cache
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -25,7 +26,6 @@ from tests.e2e.clients.kafka_python import KafkaPythonClient
 from tests.e2e.clients.kafkajs import KafkaJsClient
 from tests.e2e.clients.model import Client, ClientError
 from tests.e2e.clients.node import node_environment
-from tests.own_broker import ExternalBroker
 from tests.waiting import wait_until
 
 END_TXN = 26
@@ -55,11 +55,6 @@ class AnyBroker(Protocol):
 
 if _EXTERNAL := os.environ.get("FLOWLOG_TEST_BOOTSTRAP"):
 
-    @pytest.fixture(scope="session")
-    def flowlog_broker() -> ExternalBroker:
-        """The broker named in the environment, in place of the plugin's own process."""
-        return ExternalBroker(_EXTERNAL or "")
-
     @pytest.fixture
     def flowlog_topic(flowlog_topic: Callable[..., str]) -> Callable[..., str]:
         """As the plugin's, then wait: Apache Kafka answers before the leaders lead.
@@ -76,28 +71,23 @@ if _EXTERNAL := os.environ.get("FLOWLOG_TEST_BOOTSTRAP"):
         return make
 
 
-@pytest.fixture(scope="session")
-def shared_java(flowlog_broker: AnyBroker) -> Iterator[Client]:
-    """One JVM for all files: its start costs more than most files' tests."""
-    with closing(_new_client("java", flowlog_broker.bootstrap)) as client:
-        yield client
-
-
 @pytest.fixture(scope="module")
-def client_factory(
-    request: pytest.FixtureRequest, flowlog_broker: AnyBroker
-) -> Iterator[Callable[[str, str], Client]]:
+def client_factory(flowlog_broker: AnyBroker) -> Iterator[Callable[[str, str], Client]]:
     """Make a client by its library's name and a bootstrap list.
 
     They are closed at the end of the file: an idle KafkaJS wakes up every millisecond.
     """
     with ExitStack() as made:
 
-        def make(library: str, bootstrap: str = flowlog_broker.bootstrap) -> Client:
-            if (library, bootstrap) == ("java", flowlog_broker.bootstrap):
-                java: Client = request.getfixturevalue("shared_java")
-                return java
+        def start(library: str, bootstrap: str) -> Client:
             return made.enter_context(closing(_new_client(library, bootstrap)))
+
+        start_once = cache(start)
+
+        def make(library: str, bootstrap: str = flowlog_broker.bootstrap) -> Client:
+            # The start of a JVM costs more than most files' tests.
+            is_shared = (library, bootstrap) == ("java", flowlog_broker.bootstrap)
+            return (start_once if is_shared else start)(library, bootstrap)
 
         yield make
 
@@ -115,19 +105,19 @@ def client(request: pytest.FixtureRequest, client_factory: Callable[[str], Clien
     return client_factory(request.param)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def served_apis(flowlog_broker: AnyBroker) -> frozenset[int]:
     """The keys of the APIs that the broker advertises."""
     return frozenset(served_versions(flowlog_broker.bootstrap))
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def transactions_are_served(served_apis: frozenset[int]) -> None:
     if END_TXN not in served_apis:
         pytest.skip("this broker does not serve transactions")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def new_groups_are_served(served_apis: frozenset[int]) -> None:
     if CONSUMER_GROUP_HEARTBEAT not in served_apis:
         pytest.skip("this broker does not serve groups of the new protocol")
@@ -144,7 +134,7 @@ def _skip_what_the_library_lacks(request: pytest.FixtureRequest) -> None:
         pytest.skip(f"{client.name} has no call for {', '.join(missing)}")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def node() -> Mapping[str, str]:
     """The environment for `node`, with kafkajs installed; skips where that cannot be."""
     try:

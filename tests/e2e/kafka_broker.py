@@ -12,7 +12,8 @@ import socket
 import ssl
 import subprocess
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -21,9 +22,12 @@ from flowlog.base.processes import ChildProcess
 from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
+from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
 from tests.conformance.connection import ClosedError
 from tests.conformance.running import served_versions
 from tests.e2e.clients import cache
+from tests.external_broker import ExternalBroker
+from tests.suite.second_try import first_start
 from tests.waiting import Deadline
 
 NEWEST: Final = "4.3.0"
@@ -169,6 +173,18 @@ def single_node(folder: Path, properties: Mapping[str, str], version: str = NEWE
     node = KafkaNode(folder, own | dict(properties), fetched_distribution(version))
     node.port = port
     return node
+
+
+@contextmanager
+def running_kafka(folder: Path, version: str) -> Iterator[ExternalBroker]:
+    """A single node with the settings of the tests' own broker."""
+    node = single_node(folder, BROKER_PROPERTIES, version)
+    with first_start("Apache Kafka"):
+        node.start()
+    try:
+        yield ExternalBroker(node.bootstrap)
+    finally:
+        node.kill()
 
 
 class KafkaCluster(ClusterProcess):

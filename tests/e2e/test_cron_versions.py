@@ -11,7 +11,6 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from tests.e2e.running_worker import read_committed
 from tests.e2e.worker_process import WorkerProcess
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.process import Process
 from tests.waiting import wait_until
 

@@ -11,7 +11,6 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.queries import query, reading
 from tests.e2e.running_worker import RunningWorker
 from tests.examples.test_small_examples import load
-from tests.own_broker import flowlog_broker as flowlog_broker
 
 
 def leaderboard():

@@ -14,7 +14,6 @@ import pytest
 from tests.e2e.joined_backlog import Backlog, make_app
 from tests.e2e.running_worker import RunningWorker
 from tests.e2e.worker_process import WorkerProcess
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.waiting import wait_until
 
 

@@ -10,7 +10,6 @@ import flowlog as fl
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
 from tests.e2e.running_worker import RunningWorker, producing
-from tests.own_broker import flowlog_broker as flowlog_broker
 
 pytestmark = pytest.mark.thorough
 

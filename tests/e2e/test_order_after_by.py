@@ -17,7 +17,6 @@ from flowlog.streams.progress.marks import EVERYTHING
 from flowlog.streams.progress.merged_input import MergedInput
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.worker_process import WorkerProcess
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.waiting import wait_until
 
 PARTITIONS = 4

@@ -14,7 +14,6 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from tests.e2e.running_worker import RunningWorker, producing
-from tests.own_broker import flowlog_broker as flowlog_broker
 
 KEYS = [f"key-{number}" for number in range(40)]
 

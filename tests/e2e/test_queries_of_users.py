@@ -14,7 +14,6 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from tests.e2e.running_worker import RunningWorker, producing
-from tests.own_broker import flowlog_broker as flowlog_broker
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 

@@ -18,7 +18,6 @@ from flowlog.streams.errors import TableMovingError
 from flowlog.streams.runtime.restoring import standbys
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.worker_process import WorkerProcess
-from tests.own_broker import flowlog_broker as flowlog_broker
 
 pytestmark = pytest.mark.e2e
 

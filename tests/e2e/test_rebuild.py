@@ -22,7 +22,6 @@ from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.worker_process import WorkerProcess
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.process import Process
 from tests.waiting import stretched, wait_until
 

@@ -35,7 +35,6 @@ from flowlog.streams.transports.shared import producer_rules
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
 from tests.e2e.transports import on_both_transports
-from tests.own_broker import flowlog_broker as flowlog_broker
 
 pytestmark = pytest.mark.thorough
 

@@ -21,7 +21,6 @@ from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e

@@ -9,7 +9,6 @@ import pytest
 
 from tests.e2e.conftest import AnyBroker
 from tests.e2e.takeover import PARTITIONS, fill_table, start_workers, tasks_of
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.waiting import wait_until
 
 KEYS = 300

@@ -17,7 +17,6 @@ from flowlog.client.settings import ClientSettings
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.transports import on_both_transports
 from tests.e2e.worker_process import WorkerProcess
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.waiting import wait_until
 
 APP = """

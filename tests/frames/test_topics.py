@@ -13,7 +13,6 @@ from flowlog.errors import FlowlogError
 from flowlog.frames import raw, topics
 from flowlog.frames.source import ColumnsChangedError, Selection
 from tests.frames.logs import START_MS, cluster_of, opened, producer_of, send, write
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough

@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.cli.conftest import _as_if_alone, flowlog_broker
+from tests.cli.conftest import _as_if_alone
 from tests.io.databases.conftest import pg, server
 from tests.registry.serving import serving
 
-__all__ = ["_as_if_alone", "flowlog_broker", "pg", "server"]
+__all__ = ["_as_if_alone", "pg", "server"]
 
 
 @pytest.fixture(scope="module")

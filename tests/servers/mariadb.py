@@ -14,6 +14,7 @@ from flowlog.base.ports import free_ports
 from tests.broker.security.secured import Keys
 from tests.e2e.clients.cache import UnavailableError
 from tests.process import Process
+from tests.suite.second_try import first_start
 from tests.waiting import wait_until
 
 WAIT_S = 120.0
@@ -47,7 +48,8 @@ class MariaDbServer:
             self.keys = Keys(self._folder / "keys")
             self._certificate = self.keys.certificate("server", ["127.0.0.1"])
             self._initialize()
-            self.start()
+            with first_start("The database server"):
+                self.start()
         except BaseException:
             self.__exit__()
             raise

@@ -8,6 +8,7 @@ from contextlib import suppress
 from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
 from tests.process import Process
+from tests.suite.second_try import first_start
 from tests.waiting import wait_until
 
 
@@ -31,7 +32,8 @@ class Mosquitto:
         self._config.write_text("\n".join(lines) + "\n")
 
     def __enter__(self):
-        self.start()
+        with first_start("Mosquitto"):
+            self.start()
         return self
 
     def __exit__(self, *_):

@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, Self
 from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
 from tests.process import Process
+from tests.suite.second_try import first_start
 from tests.waiting import wait_until
 
 WAIT_S: Final = 120.0
@@ -88,7 +89,8 @@ class PostgresServer:
                 follow = "--write-recovery-conf", "--create-slot", "--slot=standby"
                 source = "--dbname", self._primary.url, "--checkpoint=fast"
                 self._run("pg_basebackup", "--pgdata=data", "--no-sync", *source, *follow)
-            self.start()
+            with first_start("PostgreSQL"):
+                self.start()
         except BaseException:
             self.__exit__()
             raise

@@ -8,6 +8,7 @@ import httpx
 from flowlog.base.ports import free_port
 from tests.e2e.scraping import get
 from tests.process import Process
+from tests.suite.second_try import first_start
 from tests.waiting import wait_until
 
 OF_THE_MACHINE = {"FlowlogDiskFilling", "FlowlogSlowDisk", "FlowlogBrokerOverloaded"}
@@ -32,7 +33,8 @@ class Prometheus:
         )
         stack.enter_context(process)
         stack.callback(process.kill)
-        wait_until(self._is_ready, what="Prometheus", deadline_s=60)
+        with first_start("Prometheus"):
+            wait_until(self._is_ready, what="Prometheus", deadline_s=60)
 
     def reload(self, config):
         fresh = self._config_file.with_suffix(".new")

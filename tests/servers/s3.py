@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
 from tests.process import Process
+from tests.suite.second_try import first_start
 from tests.waiting import wait_until
 
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # As in conftest.py, for use without pytest.
@@ -54,7 +55,8 @@ class S3Server:
         user = {"name": "tester", "credentials": [login], "actions": ["Admin"]}
         (self._folder / "users.json").write_text(json.dumps({"identities": [user]}))
         try:
-            self.start()
+            with first_start("SeaweedFS"):
+                self.start()
         except BaseException:
             self.__exit__()
             raise

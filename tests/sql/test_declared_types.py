@@ -28,7 +28,7 @@ from flowlog.streams.control.logs.type_log import TypeEntry, TypeLog
 from flowlog.streams.records import Windowed
 from flowlog.streams.topology.graph.names import LOADED_TYPES_TOPIC, types_topic
 from flowlog.streams.transports.direct.transport import admin_of
-from tests.cli.conftest import _as_if_alone, ask, flowlog_broker, run
+from tests.cli.conftest import _as_if_alone, ask, run
 from tests.docs.blocks import DOCS
 from tests.e2e.worker_process import WorkerProcess
 from tests.frames.logs import cluster_of, declare, producer_of, send, write
@@ -38,7 +38,7 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 
-__all__ = ["_as_if_alone", "ask", "flowlog_broker", "pg", "run", "server"]
+__all__ = ["_as_if_alone", "ask", "pg", "run", "server"]
 
 TOTALS = [{"total": one} for one in ("9.50", "25.00", "101.00")]
 Sale = make_dataclass("Sale", [("total", Decimal)])

@@ -8,7 +8,6 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.demo.flight_data import january, report
 from tests.docs.blocks import DOCS, blocks
 from tests.frames.logs import cluster_of
-from tests.own_broker import flowlog_broker as flowlog_broker
 
 
 @pytest.mark.thorough

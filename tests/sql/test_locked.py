@@ -9,7 +9,6 @@ import pytest
 from flowlog.errors import FlowlogError
 from flowlog.sql.locked import Limits, run_locked
 from tests.frames.logs import cluster_of, write
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking
 
 FORBIDDEN = [

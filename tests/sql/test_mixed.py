@@ -10,7 +10,6 @@ from flowlog.frames import raw
 from flowlog.sql import session
 from flowlog.streams.progress import marks
 from tests.frames.logs import cluster_of, producer_of, send, write
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking
 
 pytestmark = pytest.mark.thorough

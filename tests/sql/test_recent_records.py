@@ -16,7 +16,6 @@ from flowlog.sql.databases import LockedDatabase
 from flowlog.sql.session import Session
 from tests.broker.tiering.operating import TIERED, tiered_broker, wait_offloaded
 from tests.frames.logs import START_MS, cluster_of, opened, write
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking
 
 pytestmark = pytest.mark.thorough

@@ -8,7 +8,6 @@ import pytest
 
 import flowlog as fl
 from tests.frames.logs import cluster_of
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking
 from tests.sql.postgres.serving import connect, serving
 

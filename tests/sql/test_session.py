@@ -10,7 +10,6 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.errors import FlowlogError
 from flowlog.sql import following, session, views
 from tests.frames.logs import START_MS, cluster_of, write
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking, rows_of
 from tests.waiting import wait_until
 

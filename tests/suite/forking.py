@@ -3,7 +3,7 @@
 A test starts `python -m flowlog` through `subprocess` as usual, and gets a child of its own, which
 it can signal and wait for. Only the imports are saved.
 
-These starts stay real: all in a test marked `real_starts` or with `--real-starts`, those with
+These starts stay real: the first of a file, all in a test marked `real_starts` or with `--real-starts`, those with
 unusual options or variables, those by a child process, and all on other systems than Linux.
 """
 
@@ -26,6 +26,8 @@ READ_AT_START = "PYTHON", "LD_", "LC_", "LANG", "TZ", "MALLOC", "OPENSSL", "SSL_
 """The prefixes of variables that the interpreter or a library reads only once."""
 UNUSUAL_OPTIONS = "executable", "preexec_fn", "pass_fds", "shell", "uid", "gid", "gids"
 PIPE_ENDS = "p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite"
+REAL_STARTS = 1
+"""The fork server costs as much as two starts, and many files start only their broker."""
 START_REALLY = subprocess.Popen._execute_child
 
 
@@ -36,6 +38,15 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     if sys.platform == "linux" and not config.option.real_starts:
         config.pluginmanager.register(Forker(), "forker")
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _fork_server(pytestconfig, _own_folders):
+    """Each process of tests has its own fork server, because only an ancestor can adopt a program."""
+    forker = pytestconfig.pluginmanager.get_plugin("forker") or Forker()
+    forker.pid, forker.variables = os.getpid(), dict(os.environ)
+    yield
+    forker.stop_server()
 
 
 def is_flowlog(command):
@@ -71,8 +82,8 @@ def adopting_orphans():
 
 class Forker:
     def __init__(self):
-        self.pid = os.getpid()
-        self.variables = dict(os.environ)
+        self.pid = self.variables = None
+        self.start_count = 0
         self.lock = threading.Lock()
         self.server = self.link = None
 
@@ -80,7 +91,7 @@ class Forker:
     def pytest_runtest_protocol(self, item):
         def start(process, *arguments):
             options = inspect.signature(START_REALLY).bind(process, *arguments).arguments
-            if self.can_fork(options):
+            if self.can_fork(options) and self.is_worth_it():
                 process.pid = self.fork(options)
                 process._child_created = True
                 process._close_pipe_fds(*(options[name] for name in PIPE_ENDS))
@@ -101,6 +112,10 @@ class Forker:
             and options["umask"] == options["process_group"] == -1
             and start_variables(variables) == start_variables(self.variables)
         )
+
+    def is_worth_it(self):
+        self.start_count += 1
+        return self.start_count > REAL_STARTS
 
     def fork(self, options):
         """Start the program, and return its process id."""
@@ -147,6 +162,3 @@ class Forker:
             self.server.kill()
             self.server.wait()
             self.server = None
-
-    def pytest_unconfigure(self):
-        self.stop_server()

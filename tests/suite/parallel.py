@@ -1,44 +1,57 @@
-"""A pytest plugin that shares the test files among several processes: `--processes=4`.
+"""A pytest plugin that gives each test file a process of its own, several at a time: `--processes=4`.
 
-Each runner claims the next free file, and only then imports and collects it, so every file is
-collected once. The first process collects nothing, and prints the runners' reports.
+The first process, the coordinator, lists the files and imports what many of them need, but no test
+file. Each file's process is a fork of it, so a file starts from the same state whatever ran before.
+The coordinator prints the reports.
 """
 
-import gc
 import os
-import subprocess
-import sys
-import tempfile
-from contextlib import ExitStack, suppress
-from multiprocessing.connection import Connection, Pipe, wait
-from pathlib import Path
-from types import SimpleNamespace
+import signal
+from collections import deque
+from contextlib import ExitStack, closing, suppress
+from itertools import count
+from multiprocessing.connection import wait
 
 import pytest
 
+from tests.suite import second_try
+from tests.suite.file_process import run_file
+from tests.suite.forked import Fork
+from tests.suite.shared_servers import keep_servers
+
 LONG_FOLDERS = "tests/e2e/", "tests/io/", "tests/streams/contract/", "tests/simulation/"
-"""Their files go first, so that no runner is left alone with a long file at the end."""
-STOP_S = 60
+"""Their files go first, so that no long file is left alone at the end.
+
+Before a deadline they go last, so that it leaves out few cases."""
+
+_run_numbers = count()
+
+
+class Hooks:
+    def pytest_before_forks(self):
+        """Called once in the coordinator, which may now import what the files share."""
+
+
+def pytest_addhooks(pluginmanager):
+    pluginmanager.add_hookspecs(Hooks)
 
 
 def pytest_addoption(parser):
     parser.addoption("--processes", type=int, default=0, help="how many files run at a time")
-    parser.addoption("--runner", help="internal: a runner's pipe and the folder of claims")
+    parser.addoption(
+        "--second-try", action="store_true", help="repeat a file whose tools did not start"
+    )
 
 
 def pytest_configure(config):
-    if config.option.runner:
-        descriptor, _, folder = config.option.runner.partition(":")
-        os.set_inheritable(int(descriptor), False)
-        config.pluginmanager.register(Runner(config, Connection(int(descriptor)), Path(folder)))
-    elif is_coordinator(config):
+    if is_coordinator(config):
         config.pluginmanager.register(Coordinator())
 
 
 def is_coordinator(config):
     """Whether other processes run the tests. Single tests and debugging need this process."""
     option = config.option
-    if option.runner or option.collectonly or option.capture == "no" or option.usepdb:
+    if option.collectonly or option.capture == "no" or option.usepdb:
         return False
     if config.getoption("lf", False) or any("::" in argument for argument in config.args):
         return False
@@ -46,157 +59,121 @@ def is_coordinator(config):
     return option.processes > 0 and not is_one_file
 
 
-SPARE_DESCRIPTORS = 200
+class Coordinator:
+    """The plugin of the first process."""
 
-
-class Runner:
-    """The plugin of a process that runs tests."""
-
-    def __init__(self, config, pipe, claims):
-        self.descriptors_max = SPARE_DESCRIPTORS
-        self.config, self.pipe, self.claims = config, pipe, claims
-        self.modules = {}
+    def __init__(self):
+        self.modules = []
         self.is_listing = True
+        self.unsteady = []
+        """The first runs of the files that get a second try."""
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_make_collect_report(self, collector):
         if self.is_listing and isinstance(collector, pytest.Module):
-            self.modules[collector.nodeid] = collector
+            self.modules.append(collector)
             return pytest.CollectReport(collector.nodeid, "passed", None, [])
         return None
 
     def pytest_runtestloop(self, session):
         self.is_listing = False
-        for name in sorted(self.modules, key=lambda name: not name.startswith(LONG_FOLDERS)):
-            if self.claim(name):
-                self.run_file(session, self.modules[name])
-        return True
-
-    def claim(self, name):
-        try:
-            (self.claims / name.replace("/", " ")).touch(exist_ok=False)
-        except FileExistsError:
-            return False
-        return True
-
-    def run_file(self, session, module):
-        hook = self.config.hook
-        self.pipe.send(("started", module.nodeid))
-        items = list(session.genitems(module))
-        hook.pytest_collection_modifyitems(session=session, config=self.config, items=items)
-        # Modules stay to the end, so later collections need not scan them.
-        gc.collect()
-        gc.freeze()
-        # With the session as the last successor, only the session's fixtures outlive the file.
-        for item, successor in zip(items, [*items[1:], session], strict=False):
-            self.pipe.send(("started", item.nodeid))
-            hook.pytest_runtest_protocol(item=item, nextitem=successor)
-            self.close_forgotten_sockets()
-        self.pipe.send(("file ended", None))
-
-    def close_forgotten_sockets(self):
-        """A command that runs in this process may freeze garbage, and `select` fails from descriptor 1,024 on."""
-        if len(os.listdir("/dev/fd")) > self.descriptors_max:
-            gc.unfreeze()
-            gc.collect()
-            self.descriptors_max = len(os.listdir("/dev/fd")) + SPARE_DESCRIPTORS
-
-    def pytest_runtest_logreport(self, report):
-        fields = self.config.hook.pytest_report_to_serializable(config=self.config, report=report)
-        self.pipe.send(("report", fields))
-
-    def pytest_collectreport(self, report):
-        if not report.passed:
-            self.pytest_runtest_logreport(report)
-
-    def pytest_deselected(self, items):
-        outlines = [
-            SimpleNamespace(nodeid=item.nodeid, user_properties=item.user_properties)
-            for item in items
-        ]
-        self.pipe.send(("deselected", outlines))
-
-    def pytest_sessionfinish(self, session, exitstatus):
-        """The coordinator judges the tests. A runner's exit code says whether it came to its end."""
-        if exitstatus in (pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED):
-            session.exitstatus = pytest.ExitCode.OK
-            self.pipe.send(("finished", None))
-
-
-class Coordinator:
-    """The plugin of the first process."""
-
-    def pytest_collection(self):
-        return True
-
-    def pytest_runtestloop(self, session):
+        option = session.config.option
+        has_deadline = bool(session.config.getoption("deadline", None))
+        self.modules.sort(
+            key=lambda module: module.nodeid.startswith(LONG_FOLDERS), reverse=not has_deadline
+        )
         with ExitStack() as stack:
-            claims = stack.enter_context(tempfile.TemporaryDirectory(prefix="flowlog-claims-"))
-            runners = []
-            for number in range(session.config.option.processes):
-                runners.append(RunnerLink(session, number, claims))
-                stack.callback(runners[-1].close)
-            while runners:
-                wait([runner.pipe for runner in runners], timeout=1)
-                runners = [runner for runner in runners if runner.receive()]
+            session.config._tmp_path_factory.getbasetemp()  # All forks must use the same one.
+            keepers = [
+                stack.enter_context(closing(Fork(keep_servers, session.config)))
+                for _ in range(option.processes)
+            ]
+            session.config.hook.pytest_before_forks()
+            self.run_files(session, self.modules, keepers, may_repeat=option.second_try)
+            modules = [first_run.module for first_run in self.unsteady]
+            self.run_files(session, modules, keepers[:1], may_repeat=False)
+        return True
+
+    def run_files(self, session, modules, keepers, *, may_repeat):
+        """Run as many files at a time as there are keepers, so that none shares a server."""
+        waiting, free_keepers, runs = deque(modules), list(keepers), []
+        try:
+            while waiting or runs:
+                while waiting and free_keepers:
+                    runs.append(FileRun(waiting.popleft(), free_keepers.pop(), may_repeat))
+                wait([run.process.pipe for run in runs], timeout=1)
+                for run in [run for run in runs if not run.receive()]:
+                    runs.remove(run)
+                    free_keepers.append(run.keeper)
+                    if run.needs_second_try:
+                        self.unsteady.append(run)
+                    else:
+                        run.print_reports()
                 if session.shouldfail:
                     raise session.Failed(session.shouldfail)
-        return True
+        finally:
+            for run in runs:
+                run.interrupt()
+            for run in runs:
+                run.process.close()
+
+    def pytest_terminal_summary(self, terminalreporter):
+        for first_run in self.unsteady:
+            second_try.describe(first_run.module.nodeid, first_run.reports, terminalreporter)
 
 
-class RunnerLink:
-    """The coordinator's side of a runner. Reports wait for the end of their file, or a failure."""
+class FileRun:
+    """The coordinator's side of a file's process. Reports wait for the file's end, or a failure."""
 
-    def __init__(self, session, number, claims):
-        self.session, self.config = session, session.config
-        self.current_test = f"runner {number}"
+    def __init__(self, module, keeper, may_repeat):
+        self.module, self.keeper, self.may_repeat = module, keeper, may_repeat
+        self.session, self.config = module.session, module.config
+        self.current_test = module.nodeid
         self.has_finished = False
-        self.reports = []
-        folder = self.config._tmp_path_factory.getbasetemp() / f"runner-{number}"
-        self.log_path = folder.with_suffix(".log")
-        self.pipe, their_end = Pipe(duplex=False)
-        command = [sys.executable, "-m", "pytest", *self.config.invocation_params.args]
-        command += [f"--runner={their_end.fileno()}:{claims}", f"--basetemp={folder}"]
-        with their_end, self.log_path.open("wb") as log:
-            self.process = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                pass_fds=[their_end.fileno()],
-            )
+        self.reports, self.deselected = [], []
+        folder = self.config._tmp_path_factory.getbasetemp() / f"file-{next(_run_numbers)}"
+        folder.mkdir()
+        self.log_path = folder.with_name(f"{folder.name}.log")
+        self.process = Fork(run_file, module, folder, self.log_path, keeper.pipe)
+
+    @property
+    def needs_second_try(self):
+        return self.may_repeat and any(report.failed for report in self.reports)
 
     def receive(self):
         """Handle the messages that have arrived. Return whether more can come."""
-        is_running = self.process.poll() is None
-        with suppress(EOFError):
-            while self.pipe.poll():
-                self.handle(*self.pipe.recv())
-            if is_running:
+        is_running = self.process.is_running()
+        with suppress(EOFError, ConnectionResetError):
+            while self.process.pipe.poll():
+                self.handle(*self.process.pipe.recv())
+            if is_running and not self.has_finished:
                 return True
-        if self.process.wait() != 0 or not self.has_finished:
-            self.reports.append(self.crash_report())
-        self.print_reports()
+        self.process.close()
+        if not self.has_finished:
+            self.add_report(self.crash_report())
         return False
 
     def handle(self, kind, content):
-        hook = self.config.hook
         if kind == "started":
             self.current_test = content
         elif kind == "deselected":
-            hook.pytest_deselected(items=content)
+            self.deselected += content
         elif kind == "report":
-            report = hook.pytest_report_from_serializable(config=self.config, data=content)
-            self.reports.append(report)
-            if report.failed:
-                self.print_reports()
-        elif kind == "file ended":
-            self.print_reports()
+            hook = self.config.hook
+            self.add_report(hook.pytest_report_from_serializable(config=self.config, data=content))
         elif kind == "finished":
             self.has_finished = True
 
+    def add_report(self, report):
+        self.reports.append(report)
+        if report.failed:
+            self.may_repeat &= second_try.is_allowed(report)
+            if not self.may_repeat:
+                self.print_reports()
+
     def print_reports(self):
         hook = self.config.hook
+        hook.pytest_deselected(items=self.deselected)
         for report in self.reports:
             if report.when == "collect":
                 hook.pytest_collectreport(report=report)
@@ -205,18 +182,15 @@ class RunnerLink:
                 self.session.testscollected += 1
                 hook.pytest_runtest_logstart(nodeid=report.nodeid, location=report.location)
             hook.pytest_runtest_logreport(report=report)
-        self.reports.clear()
+        self.reports, self.deselected = [], []
 
     def crash_report(self):
         output = self.log_path.read_text(errors="replace")[-12_000:]
-        text = f"The runner ended with {self.process.returncode} in or after this test:\n{output}"
-        location = self.current_test.partition("::")[0], None, self.current_test
+        text = f"The process ended with {self.process.exit_code} in or after this test:\n{output}"
+        location = self.module.nodeid, None, self.current_test
         return pytest.TestReport(self.current_test, location, {}, "failed", text, "call")
 
-    def close(self):
-        """A runner that still works fails at its next message, and then ends its servers."""
-        self.pipe.close()
-        with suppress(subprocess.TimeoutExpired):
-            self.process.wait(STOP_S)
-        self.process.kill()
-        self.process.wait()
+    def interrupt(self):
+        """Pass Ctrl-C on, so that the file ends its servers."""
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGINT)

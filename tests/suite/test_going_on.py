@@ -28,7 +28,8 @@ def plan(request):
 @pytest.mark.parametrize("name", "abcde")
 def test(name, plan):
     if plan == "stop":
-        os.killpg(0, signal.SIGKILL)
+        os.killpg(os.getpgid(os.getppid()), signal.SIGKILL)
+        os._exit(1)
     if plan == "skip":
         pytest.skip()
     assert plan != "fail"

@@ -15,10 +15,7 @@ def keys(tmp_path_factory) -> Keys:
 
 @pytest.fixture(scope="module")
 def secured(keys):
-    """A broker with SASL_SSL and every mechanism, which the tests of one file share.
-
-    It runs in this process, so it must not stay to log into the output of other files' tests.
-    """
+    """A broker with SASL_SSL and every mechanism, which the tests of one file share."""
     settings = keys.broker() | {"connection.failed.authentication.delay.ms": "1"}
     with Broker(properties=settings) as broker:
         yield broker

@@ -56,11 +56,11 @@ def test_content_beyond_the_bound_and_damage_are_errors(codec: Codec) -> None:
 @pytest.mark.parametrize("codec", Codec)
 def test_a_reader_that_has_enough_leaves_no_thread(codec: Codec) -> None:
     packed = memoryview(compress(codec, DATA))
-    threads = threading.active_count()
+    threads = set(threading.enumerate())
     for _ in range(20):
         with closing(expanded(codec, packed, max_bytes=len(DATA))) as chunks:
             assert b"".join(islice(chunks, 1)).startswith(b"record 0")
-    assert threading.active_count() == threads
+    assert set(threading.enumerate()) <= threads
 
 
 def test_a_wide_window_is_taken_for_content_of_its_size_alone() -> None:

@@ -17,7 +17,6 @@ from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.records.native import codec
 from tests.client.direct.scripted import DEADLINE_S
 from tests.client.direct.test_fetcher import Reading, record_of
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.waiting import Deadline
 
 pytestmark = [pytest.mark.e2e, pytest.mark.skipif(codec is None, reason="needs the native codec")]

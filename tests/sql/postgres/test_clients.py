@@ -22,7 +22,6 @@ from flowlog.frames.table_finding import find_tables
 from tests.e2e.clients import cache
 from tests.e2e.worker_process import WorkerProcess
 from tests.frames.logs import cluster_of, write
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.process import Process
 from tests.servers.postgres import newest_programs_folder, programs_folder
 from tests.sql.asking import asking

@@ -19,7 +19,6 @@ from flowlog.sql.postgres import server as server_module
 from flowlog.sql.postgres.admission import ClientAdmission
 from flowlog.sql.postgres.parameters import BoundParameters
 from tests.frames.logs import cluster_of, write
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking
 from tests.sql.postgres.serving import ENDLESS, STARTUP, WAIT_S, connect, message, serving
 from tests.sql.test_locked import FORBIDDEN

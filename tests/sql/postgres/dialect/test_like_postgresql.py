@@ -12,7 +12,6 @@ from flowlog.sql.postgres.dialect.parsing import ALLOWED, parse
 from flowlog.sql.postgres.dialect.queries import Translator
 from flowlog.sql.postgres.dialect.scopes import Scope
 from flowlog.sql.postgres.dialect.signatures import SIGNATURES, choose
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.postgres.dialect.allowed import SYNTAX, calls_of, casts, on_samples
 from tests.sql.postgres.dialect.comparing import both_servers
 from tests.sql.postgres.dialect.dashboards import dashboard_query

@@ -7,7 +7,6 @@ from flowlog.errors import FlowlogError
 from flowlog.sql import session
 from flowlog.sql.postgres.dialect.statement import TranslatedStatement
 from tests.frames.logs import cluster_of, producer_of, send, write
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking, rows_of
 
 pytestmark = pytest.mark.thorough

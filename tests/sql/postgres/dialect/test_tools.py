@@ -13,7 +13,6 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.sql.postgres.dialect import statement
 from flowlog.sql.postgres.dialect.statement import TranslatedStatement
 from tests.frames.logs import START_MS, cluster_of, write
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.process import Process
 from tests.sql.asking import asking, rows_of
 from tests.sql.postgres.dialect.comparing import ROWS, START, postgres_with_rows, write_topics

@@ -34,7 +34,6 @@ from flowlog.streams.transports.kafka.admin import KafkaAdmin
 from flowlog.wire import messages
 from tests.e2e.broker_proxy import API_VERSIONS, BrokerProxy
 from tests.e2e.running_worker import read_committed
-from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.waiting import Deadline, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.skipif(codec is None, reason="needs the native codec")]
