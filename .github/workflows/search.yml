@@ -1,4 +1,4 @@
-# What no commit waits for: new seeds each night, and all cases of the slow tests each week.
+# What no commit waits for: new seeds and another turn each night, and all cases of the slow tests each week.
 name: search
 
 on:
@@ -32,6 +32,23 @@ jobs:
         with:
           name: found-seeds
           path: tests/suite/found_seeds.txt
+
+  another-turn:
+    if: github.event.schedule != '17 4 * * 6'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    env:
+      FLOWLOG_TEST_TURN: ${{ github.run_number }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # The upgrade tests need the released commits.
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v3
+      - run: scripts/test --ci thorough kafka servers upgrade further slow
 
   all-slow-cases:
     if: github.event.schedule != '17 2 * * *'

@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [quick, thorough, kafka, servers, browser, wheel, upgrade, slow, check]
+        suite: [quick, check, thorough, kafka, servers, browser, wheel, upgrade, native, further, slow]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
