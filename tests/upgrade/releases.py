@@ -29,13 +29,18 @@ QUICK = {
 
 
 earlier_release = pytest.mark.slow
-"""Marks a test that needs a release before the last one."""
+"""Marks a test of an earlier release that CI need not run for each commit."""
+
+
+def between(first, last):
+    """These two releases and those between them, as parameters of a test. CI runs the last."""
+    earlier = RELEASES[RELEASES.index(first) : RELEASES.index(last)]
+    return [*(pytest.param(release, marks=earlier_release) for release in earlier), last]
 
 
 def since(first):
     """This release and the later ones, as parameters of a test."""
-    earlier = RELEASES[RELEASES.index(first) : -1]
-    return [*(pytest.param(one, marks=earlier_release) for one in earlier), LAST]
+    return between(first, LAST)
 
 
 def variants(first, *others):

@@ -22,7 +22,18 @@ from flowlog.streams.formats import LAYOUT_FORMAT
 from flowlog.streams.topology.compile import with_stored_views
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing
-from tests.upgrade.releases import FIFTH, TREE, broker, since, variants, worker
+from tests.upgrade.releases import (
+    FIFTH,
+    RELEASES,
+    SEVENTH,
+    SIXTH,
+    TREE,
+    between,
+    broker,
+    since,
+    variants,
+    worker,
+)
 
 PROGRAM = Path(__file__).parent / "stored" / "market.py"
 INPUTS = "trades", "offers", "products", "wishes"
@@ -35,10 +46,12 @@ def program():
     return runpy.run_path(str(PROGRAM))
 
 
-def repartition_topics():
+def repartition_topics(release):
     """Lists of a release's topics. Only the earlier lists lead to the topics of a later one."""
     topology, levels = program()["app"].topology(), []
-    parts = with_stored_views(topology, dict.fromkeys(topology.view_plans, False)).sub_topologies
+    if RELEASES.index(release) < RELEASES.index(SEVENTH):
+        topology = with_stored_views(topology, dict.fromkeys(topology.view_plans, False))
+    parts = topology.sub_topologies
     topics = {topic for part in parts for topic in part.topics} - set(INPUTS)
     while topics:
         later = {x.topic.name for part in parts if topics & set(part.topics) for x in part.writes}
@@ -126,10 +139,11 @@ def results(records):
 
 
 @pytest.mark.parametrize("state", variants("kept", "deleted"))
-@pytest.mark.parametrize("release", since(FIFTH))
+@pytest.mark.parametrize("release", [*between(FIFTH, SIXTH), *since(SEVENTH)])
 def test_waiting_and_unread_records_give_their_results_once(release, state, tmp_path):
+    """The views are partitioned up to 0.4.0, and gathered from 0.5.0 on."""
     folder, held_file = tmp_path / "worker", tmp_path / "held"
-    levels, held = repartition_topics(), set()
+    levels, held = repartition_topics(release), set()
     topics = [*INPUTS, *chain(*levels)]
     held_file.touch()
     with broker(release, tmp_path / "data") as old:

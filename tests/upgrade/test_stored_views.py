@@ -1,11 +1,12 @@
 """Views that a release has stored stay partitioned until they are recomputed, and are gathered from then on.
 
-A release never takes gathered views for its own.
+A release up to 0.4.0 never takes gathered views for its own. Those of a later release go on as they are.
 """
 
 import json
 import os
 import runpy
+import shutil
 import sqlite3
 from collections import Counter
 from contextlib import ExitStack, closing, contextmanager
@@ -17,15 +18,18 @@ import pytest
 from flowlog.base.ports import free_ports
 from flowlog.client.bounded import read_records
 from flowlog.client.cluster import Cluster
+from flowlog.client.committed import committed_entries
 from flowlog.client.offsets import OffsetRange
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed
 from tests.upgrade.releases import (
     FIFTH,
+    SEVENTH,
     SIXTH,
     TREE,
     WAIT_S,
+    between,
     broker,
     flowlog,
     since,
@@ -37,6 +41,7 @@ from tests.upgrade.releases import (
 PROGRAM = Path(__file__).parent / "stored" / "books.py"
 NAMES = "ada", "bob", "cy", "dan", "eve"
 VIEWS = {"credits", "debits", "balances", "total", "regions"}
+GATHER_TOPIC = "books-flowlog-views-repartition"
 STORED = "its state is partitioned, until it is rebuilt"
 
 
@@ -69,14 +74,15 @@ class Books:
             self.cents[payee] += cents
             yield {"payer": payer, "payee": payee, "cents": cents}
 
-    def send(self):
-        """Each account pays, and moves to another region."""
+    def send(self, *, moves=True):
+        """Each account pays, and by default moves to another region."""
         with producing(self.bootstrap) as producer:
             for number, transfer in enumerate(self.next_transfers()):
-                name, region = transfer["payer"], f"r{(number * self.rounds) % 3}"
-                self.regions[name] = region
                 producer.produce("transfers", json.dumps(transfer), f"t{number}")
-                producer.produce("accounts", json.dumps({"region": region}), name)
+                if moves:
+                    name, region = transfer["payer"], f"r{(number * self.rounds) % 3}"
+                    self.regions[name] = region
+                    producer.produce("accounts", json.dumps({"region": region}), name)
 
     def expected(self):
         return {
@@ -131,6 +137,13 @@ class Books:
         plan = self.run("app", "plan", PROGRAM, "--strict")
         return {view["name"]: view["reason"] for view in plan["flawed_views"]}
 
+    def hold(self, *names):
+        """Replace the names in the file of BOOKS_HELD, and return that variable."""
+        path = self.folder / "held"
+        path.with_suffix(".new").write_text(" ".join(names))
+        path.with_suffix(".new").replace(path)
+        return {"BOOKS_HELD": str(path)}
+
     def in_flight(self):
         """The repartition topics that have unread records. A mark has no key."""
         topics = [name for name in self.admin.partition_counts() if name.endswith("-repartition")]
@@ -170,18 +183,15 @@ def wait_for_tasks(running):
     running.wait_until(lambda: bool(running.get("tasks")["tasks"]))
 
 
-@pytest.mark.parametrize("release", since(FIFTH))
+@pytest.mark.parametrize("release", between(FIFTH, SIXTH))
 def test_they_go_on_with_their_records_in_flight_and_their_local_state(release, books):
-    held_file = books.folder / "held"
-    held_file.touch()
     held = set()
-    with books.worker(release, BOOKS_HELD=str(held_file)) as old:
+    with books.worker(release, **books.hold()) as old:
         wait_for_tasks(old)
         books.go_on(old)
         for hops in ("total", "regions"), ("balances",), ("credits", "debits"):
             held.update(f"books-{hop}-repartition" for hop in hops)
-            held_file.with_suffix(".new").write_text(" ".join(held))
-            held_file.with_suffix(".new").replace(held_file)
+            books.hold(*held)
             books.send()
             old.wait_until(books.in_flight, held)
         old.stop()
@@ -211,7 +221,7 @@ def test_they_go_on_with_their_records_in_flight_and_their_local_state(release, 
         assert books.gathered() == set()
 
 
-@pytest.mark.parametrize("release", since(FIFTH))
+@pytest.mark.parametrize("release", [*between(FIFTH, SIXTH), *since(SEVENTH)])
 def test_they_go_on_through_a_rolling_upgrade_and_the_way_back(release, books):
     with books.worker(release) as old:
         wait_for_tasks(old)
@@ -227,11 +237,11 @@ def test_they_go_on_through_a_rolling_upgrade_and_the_way_back(release, books):
                 wait_for_tasks(returned)
                 new.stop()
                 books.go_on(returned)
-    assert books.gathered() == set()
+    assert books.gathered() == (set() if release in (FIFTH, SIXTH) else VIEWS)
 
 
 @pytest.mark.parametrize("way", variants("whole", "table"))
-@pytest.mark.parametrize("release", since(FIFTH))
+@pytest.mark.parametrize("release", between(FIFTH, SIXTH))
 def test_a_rebuild_gathers_them_and_a_rollback_finds_them_partitioned(release, way, books):
     with books.worker(release) as old:
         wait_for_tasks(old)
@@ -266,7 +276,7 @@ def test_a_held_version_with_gathered_views_has_the_same_rows(books):
 
 
 @pytest.mark.parametrize("name", variants(PROGRAM, "books"), ids=["code", "name"])
-@pytest.mark.parametrize("release", since(FIFTH))
+@pytest.mark.parametrize("release", between(FIFTH, SIXTH))
 def test_a_reset_gathers_them(release, name, books):
     with books.worker(release) as old:
         wait_for_tasks(old)
@@ -280,7 +290,7 @@ def test_a_reset_gathers_them(release, name, books):
         books.check_new_client()
         assert (books.gathered(), books.flaws()) == (VIEWS, {})
     hops = [topic for topic in books.admin.partition_counts() if topic.endswith("-repartition")]
-    assert hops == ["books-flowlog-views-repartition"]
+    assert hops == [GATHER_TOPIC]
 
 
 @pytest.mark.parametrize("partitions", variants("1", "2"))
@@ -330,6 +340,60 @@ def test_a_rolling_upgrade_may_add_a_view(books):
             flowlog(TREE, "app", "finish-upgrade", "books", "-b", books.bootstrap)
             new.wait_until(lambda: {x.format for x in books.admin.positions("books").values()}, {8})
             assert "NEWER_FORMAT" in refusal()
+
+
+@pytest.mark.parametrize("state", variants("kept", "deleted"))
+@pytest.mark.parametrize("release", since(SEVENTH))
+def test_gathered_views_go_on_from_the_middle_of_an_answer(release, state, books):
+    """The release leaves unread parcels, stored parts, held rows, and answers that a sink has not read."""
+    answers = books.folder / "answers.jsonl"
+    books.env["BOOKS_ANSWERS"] = str(answers)
+    answers.touch()
+
+    def has_rows(store):
+        records = read_committed(books.bootstrap, f"books-{store}-changelog")
+        return any({record.key(): record.value() for record in records if record.key()}.values())
+
+    def sums_in_sink():
+        """The sum of all balances after each batch, and the last balances."""
+        cents, sums = {}, set()
+        for line in answers.read_text().splitlines(keepends=True):
+            if line.endswith("\n"):
+                cents |= json.loads(line)
+                sums.add(sum(cents.values()))
+        return sums, cents
+
+    with books.worker(release, **books.hold()) as old:
+        wait_for_tasks(old)
+        books.go_on(old)
+        books.hold("sink")
+        books.go_on(old)
+        books.hold("sink", "parts")
+        books.send(moves=False)
+        old.wait_until(lambda: has_rows("flowlog-views"))
+        books.hold("sink", "parts", "rows")
+        books.send(moves=False)
+        old.wait_until(lambda: has_rows("balances-flowlog-held"))
+        books.hold("sink", "parts", "rows", GATHER_TOPIC)
+        books.send()
+        old.wait_until(books.in_flight, {GATHER_TOPIC})
+        old.stop()
+    assert has_rows("flowlog-views")
+    assert has_rows("balances-flowlog-held")
+    commits = committed_entries(Cluster(ClientSettings(books.bootstrap)), "books")
+    assert any(commit.metadata.startswith('{"flowlog":8,"zip"') for commit in commits)
+    topics = books.admin.partition_counts()
+    if state == "deleted":
+        shutil.rmtree(books.folder / "one" / "state")
+    with books.worker(TREE) as new:
+        books.check(new)
+        books.go_on(new)
+        new.wait_until(sums_in_sink, ({0}, dict(books.cents)))
+        books.check_new_client()
+        assert (new.get("activity")["restored"] > 0) == (state == "deleted")
+        assert "WARNING" not in new.log
+        assert books.admin.partition_counts() == topics
+        assert (books.gathered(), books.flaws()) == (VIEWS, {})
 
 
 @pytest.mark.parametrize("command", ["run", "dev"])

@@ -2,15 +2,22 @@
 
 BOOKS_ADDS_VIEW adds a view, BOOKS_DATABASE a sink, and BOOKS_FILES a source of the transfers.
 A worker reads no record of the topics that the file BOOKS_HELD names, but goes on committing.
+
+The rest needs 0.5.0. BOOKS_ANSWERS adds a sink of whole answers, and so many views that commits are long.
+With it, BOOKS_HELD may also name the points of `stall_gathering`. BOOKS_FEES adds a step that reads the
+file `fee`, with three sinks in the folder that it names.
 """
 
+import json
 import os
+from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
 import flowlog as fl
 
 PARTITIONS, VERSION = int(os.getenv("BOOKS_PARTITIONS", "2")), int(os.getenv("BOOKS_VERSION", "1"))
+FEE_FACTOR = 1
 
 
 @dataclass
@@ -27,9 +34,9 @@ class Account:
 
 app = fl.App("books", partitions=PARTITIONS, version=VERSION)
 if pattern := os.environ.get("BOOKS_FILES"):
-    app.source("transfers", fl.io.files(pattern, value=Transfer, settle="10ms"))
+    transfers = app.source("transfers", fl.io.files(pattern, value=Transfer, settle="10ms"))
 else:
-    app.topic("transfers", key=str, value=Transfer)
+    transfers = app.topic("transfers", key=str, value=Transfer)
 app.table("accounts", key=str, value=Account)
 app.view("credits", "select payee as name, sum(cents) as cents from transfers group by all")
 app.view("debits", "select payer as name, sum(cents) as cents from transfers group by all")
@@ -47,11 +54,87 @@ if database := os.environ.get("BOOKS_DATABASE"):
 if os.environ.get("BOOKS_ADDS_VIEW"):
     app.view("added", "select count(*) as accounts from accounts", backfill=True)
 
-if path := os.environ.get("BOOKS_HELD"):
+if folder := os.environ.get("BOOKS_FEES"):
+
+    @app.stream(transfers)
+    def charged(transfer: Transfer) -> Transfer:
+        return Transfer(transfer.payer, "bank", int(Path("fee").read_text()) * FEE_FACTOR)
+
+    charged.to(fl.io.sql(f"sqlite:///{folder}/books.db", table="fees", key=()))
+    charged.to(fl.io.csv(f"{folder}/fees.csv", key=()))
+    charged.to(fl.io.parquet(f"{folder}/fees", max_age="100ms", key=()))
+
+
+def is_held(name):
+    path = os.environ.get("BOOKS_HELD")
+    return bool(path) and name in Path(path).read_text().split()
+
+
+class Answers:
+    """A sink that appends each batch as a line of JSON. Only an answer makes one longer than a row."""
+
+    def __init__(self, path):
+        self._path = Path(path)
+        self.info = fl.io.SinkInfo(
+            kind="answers",
+            description=path,
+            guarantee="at_least_once",
+            batch_records=1,
+            takes_answers=True,
+        )
+
+    def open(self, run):
+        return nullcontext(self)
+
+    def stored_offsets(self):
+        return None
+
+    def write(self, batch):
+        if is_held("sink"):
+            raise fl.RetryLaterError("the sink is held", after_s=0.2)
+        with self._path.open("a") as file:
+            print(
+                json.dumps({row.value["name"]: row.value["cents"] for row in batch.rows}), file=file
+            )
+
+
+def stall_gathering():
+    """With "parts", a part waits for its writer's next one. With "rows", a table publishes only one row."""
+    from flowlog.streams.operators.gathering.held_rows import HeldRows, Hold
+    from flowlog.streams.operators.gathering.inbox import Inbox
+
+    receive, exchange = Inbox._receive, HeldRows.exchange
+
+    def receive_part(inbox, part):
+        if is_held("parts"):
+            inbox._complete += inbox._open.get(part.writer, [])
+            inbox._open[part.writer] = [part]
+        else:
+            receive(inbox, part)
+
+    def publish_first_row(rows, flushed, *, is_settled):
+        if not is_held("rows"):
+            exchange(rows, flushed, is_settled=is_settled)
+        elif flushed.changes:
+            rows._keep(flushed)
+        elif rows.hold == Hold.EARLIER_ANSWER:
+            rows.step_rows = 1
+            exchange(rows, flushed, is_settled=is_settled)
+
+    Inbox._receive, HeldRows.exchange = receive_part, publish_first_row
+
+
+if answers := os.environ.get("BOOKS_ANSWERS"):
+    balances.to(Answers(answers))
+    for number in range(12):
+        app.view(f"{'long_' * 32}{number}", "select count(*) as accounts from accounts")
+    if os.environ.get("BOOKS_HELD"):
+        stall_gathering()
+
+if os.environ.get("BOOKS_HELD"):
     from flowlog.streams.runtime.version_guard import VersionGuard
 
     def admit(guard, polled, has_task):
-        held = Path(path).read_text().split()
-        return guard._held.admit(polled, lambda part: 0 if part[0] in held else None, has_task)
+        return guard._held.admit(polled, lambda part: 0 if is_held(part[0]) else None, has_task)
 
     VersionGuard.admit = admit
