@@ -132,9 +132,9 @@ class Project:
         except (OSError, sqlite3.OperationalError) as error:
             return str(error)
 
-    def balances(self):
-        """The view's rows, which the tree reads from the data folder without the code."""
-        entries = self.flowlog(TREE, "state", "scan", "balances", *DATA)
+    def debits(self):
+        """The rows of a view whose store has states. The tree reads them without the code."""
+        entries = self.flowlog(TREE, "state", "scan", "debits", *DATA)
         return {entry["value"]["name"]: entry["value"]["cents"] for entry in entries}
 
 
@@ -169,7 +169,7 @@ def project(released):
 
 
 def test_a_data_folder_is_read_and_goes_on_also_after_a_move(project):
-    assert project.balances() == {"ada": -10, "bob": -10, "shop": 20}
+    assert project.debits() == {"ada": 10, "bob": 10}
     project.folder = project.folder.rename(project.home / "moved")
     project.add("cy")
     summary = project.run("--keep-state")
