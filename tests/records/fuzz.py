@@ -1,26 +1,12 @@
-"""Gives damaged batches to the native codec and the Python codec, and compares them.
-
-    python -m tests.records.fuzz --rounds 1000000
-
-The command builds the codec with AddressSanitizer and UndefinedBehaviorSanitizer, which needs gcc.
-"""
+"""Gives damaged batches to the native codec and the Python codec, and compares them."""
 
 from __future__ import annotations
 
-import argparse
 import ctypes
-import importlib.util
-import os
-import subprocess
-import sys
-import sysconfig
-import tempfile
 from contextlib import suppress
 from itertools import accumulate
-from pathlib import Path
 from random import Random
 
-from flowlog.records import native
 from flowlog.records.batch import (
     HEADER_BYTES,
     LENGTH_PREFIX_BYTES,
@@ -28,12 +14,9 @@ from flowlog.records.batch import (
     RecordBatchView,
 )
 from flowlog.records.builder import build_batch
+from flowlog.records.native import codec
 from flowlog.records.record import Record, iter_records
-from tests.records.fuzz_dataclasses import fuzz_dataclasses
-from tests.records.fuzz_sorted_rows import fuzz_sorted_rows
-from tests.records.fuzz_values import fuzz_values
 
-codec = native.codec
 EDGES = (b"\0", b"\1", b"\2", b"\3", b"\x7f", b"\x80", b"\xfe\xff\xff\xff\x0f", b"\xff" * 9 + b"\1")
 HEADER_FIELDS = (*range(23, 27), *range(57, 61))
 """The bytes of the last offset delta and of the record count."""
@@ -189,42 +172,3 @@ def fuzz(*, seed: int, rounds: int) -> tuple[int, int]:
             error.add_note(f"the batch: {batch.hex()}")
             raise
     return accepted, rounds - accepted
-
-
-def run_sanitized(arguments: list[str]) -> subprocess.CompletedProcess:
-    """Run this module on a build of the codec that has the sanitizers."""
-    sources = Path(native.__file__).with_name("native_source").glob("*.c")
-    library = subprocess.check_output(["gcc", "-print-file-name=libasan.so"], text=True).strip()
-    with tempfile.TemporaryDirectory() as folder:
-        built = f"{folder}/_native.abi3.so"
-        flags = "-g -O1 -Wall -Wextra -Werror -shared -fPIC -DPy_LIMITED_API=0x030B0000"
-        flags += " -fsanitize=address,undefined -fno-sanitize-recover=all"
-        include = sysconfig.get_path("include")
-        subprocess.run(["gcc", *flags.split(), "-I", include, "-o", built, *sources], check=True)
-        own = {"LD_PRELOAD": library, "PYTHONMALLOC": "malloc", "ASAN_OPTIONS": "detect_leaks=0"}
-        command = [sys.executable, "-m", "tests.records.fuzz", "--built", built, *arguments]
-        return subprocess.run(command, env=os.environ | own, check=False)
-
-
-def main() -> None:
-    global codec
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=100_000)
-    parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("--built", help=argparse.SUPPRESS)
-    options = parser.parse_args()
-    if not options.built:
-        sys.exit(run_sanitized(sys.argv[1:]).returncode)
-    spec = importlib.util.spec_from_file_location("_native", options.built)
-    codec = importlib.util.module_from_spec(spec)
-    fuzz_sorted_rows(codec, seed=options.seed, rounds=options.rounds // 10)
-    accepted = fuzz_dataclasses(codec, seed=options.seed, rounds=options.rounds // 100)
-    print(f"{accepted} dataclasses were read natively")
-    accepted, refused = fuzz(seed=options.seed, rounds=options.rounds)
-    print(f"both codecs accepted {accepted} batches, and refused {refused}")
-    accepted = fuzz_values(codec, seed=options.seed, rounds=options.rounds // 4)
-    print(f"the readers of values accepted {accepted}")
-
-
-if __name__ == "__main__":
-    main()

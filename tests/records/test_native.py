@@ -1,9 +1,13 @@
-"""The native codec reads and writes what the Python codec does."""
+"""The native codec reads and writes what the Python codec does.
+
+`FLOWLOG_EXAMPLES=100` gives each fuzzer a hundred seeds. `scripts/test-native` adds the sanitizers.
+"""
 
 from __future__ import annotations
 
 import gc
-import sys
+import os
+import struct
 import tracemalloc
 from dataclasses import replace
 from itertools import pairwise
@@ -17,10 +21,16 @@ from flowlog.records.batch import HEADER_BYTES
 from flowlog.records.builder import build_batch
 from flowlog.records.native import codec
 from flowlog.records.record import Record
+from flowlog.records.shapes import Column, Kind, Shape, read_columns
 from flowlog.streams.partitioner import partition_of
-from tests.records.fuzz import check_batch, fuzz, natively_read, run_sanitized
+from tests.records.fuzz import check_batch, exactly, fuzz, natively_read
+from tests.records.fuzz_dataclasses import fuzz_dataclasses
+from tests.records.fuzz_sorted_rows import fuzz_sorted_rows
+from tests.records.fuzz_values import fuzz_values
 from tests.records.malformed import GOOD, changed
 from tests.records.test_record_scan import RECORD_LISTS
+
+SEEDS = range(1, 1 + int(os.environ.get("FLOWLOG_EXAMPLES", "1")))
 
 
 def rows_of(records):
@@ -141,9 +151,27 @@ def test_a_partition_that_the_topic_lacks_is_an_error(partition, keyless) -> Non
         codec.Batcher(2, 1000).add([(None, b"", 0)], partition, keyless)
 
 
-def test_damaged_batches_are_judged_as_the_python_codec_judges_them() -> None:
-    accepted, refused = fuzz(seed=1, rounds=2_000)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_damaged_batches_are_judged_as_the_python_codec_judges_them(seed) -> None:
+    accepted, refused = fuzz(seed=seed, rounds=2_000)
     assert min(accepted, refused) > 200
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", SEEDS)
+def test_damaged_values_are_declined_or_read_as_python_reads_them(seed) -> None:
+    assert fuzz_values(codec, seed=seed, rounds=1_250) > 200
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", SEEDS)
+def test_random_dataclasses_are_read_and_written_as_msgspec_does(seed) -> None:
+    assert fuzz_dataclasses(codec, seed=seed, rounds=20) > 0
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_random_rows_are_sorted_as_python_sorts_them(seed) -> None:
+    fuzz_sorted_rows(codec, seed=seed, rounds=200)
 
 
 @pytest.mark.thorough
@@ -161,11 +189,51 @@ def test_nothing_leaks() -> None:
         tracemalloc.stop()
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux", reason="it preloads gcc's sanitizer")
-def test_the_sanitizers_find_nothing() -> None:
-    assert run_sanitized(["--rounds", "5000"]).returncode == 0
-
-
 def test_both_codecs_refuse_a_negative_record_count_without_a_body() -> None:
     assert not check_batch(changed(GOOD, b"", record_count=-1))
+
+
+def test_equal_keys_share_a_group_although_they_are_other_objects() -> None:
+    keys = [bytes(bytearray(key)) for key in (b"ada", b"bob", b"ada")]
+    groups, rest = codec.group_rows(keys, [1, 2, 3], [1, 2, 3], (0, 0, 0, 0), ([4, 5, 6],))
+    assert (groups, rest) == (((b"ada", 0, 3, 2, [4, 6]), (b"bob", 0, 2, 1, [5])), [])
+
+
+def test_a_header_that_is_cut_short_is_refused() -> None:
+    with pytest.raises(ValueError, match="cut short"):
+        codec.check_records(exactly(GOOD[: HEADER_BYTES - 1]), b"")
+
+
+def nested_lists(depth: int) -> Shape:
+    return Shape(Kind.LIST, (nested_lists(depth - 1),)) if depth else Shape(Kind.INT)
+
+
+@pytest.mark.parametrize(
+    ("shape", "problem"),
+    [
+        pytest.param(nested_lists(65), "too deep", id="65 levels"),
+        pytest.param(Shape(Kind.RECORD, (None,)), "no tuple", id="a part that is no shape"),
+        pytest.param(Shape(Kind.LIST), "has one part", id="a list without items"),
+    ],
+)
+def test_an_invalid_shape_is_refused(shape, problem) -> None:
+    with pytest.raises(ValueError, match=problem):
+        read_columns("json", shape, [b"[]"])
+
+
+@pytest.mark.parametrize(
+    ("column", "problem"),
+    [
+        pytest.param(Column(3, b"", exactly(bytes(24)), b""), "too short", id="no last offset"),
+        pytest.param(Column(9, b"\xff", bytes(80), b""), "too short", id="too few validity bits"),
+        pytest.param(Column(-1, b"", bytes(8), b""), "too short", id="a negative length"),
+        pytest.param(
+            Column(1, b"", struct.pack("2q", 0, 21), exactly(b"a" * 20)),
+            "no scalar",
+            id="an offset past the data",
+        ),
+    ],
+)
+def test_a_column_whose_buffers_do_not_fit_is_refused(column, problem) -> None:
+    with pytest.raises(ValueError, match=problem):
+        codec.list_cells(Kind.TEXT, column)
