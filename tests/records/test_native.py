@@ -237,3 +237,14 @@ def test_an_invalid_shape_is_refused(shape, problem) -> None:
 def test_a_column_whose_buffers_do_not_fit_is_refused(column, problem) -> None:
     with pytest.raises(ValueError, match=problem):
         codec.list_cells(Kind.TEXT, column)
+
+
+def test_an_offset_and_a_time_beyond_64_bits_wrap_around_as_in_java() -> None:
+    batch = build_batch([Record(None, None, (), 2**63 - 1)] * 2)
+    header = (2**63 - 1).to_bytes(8) + batch[8:HEADER_BYTES]
+    body = body_of([Record(None, None, (), 0), Record(None, None, (), 1)])
+    records = natively_read(header + body, first_offset=-(2**63))
+    assert [(record.offset, record.timestamp_ms) for record in records] == [
+        (2**63 - 1, 2**63 - 1),
+        (-(2**63), -(2**63)),
+    ]
