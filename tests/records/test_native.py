@@ -9,7 +9,8 @@ import gc
 import os
 import struct
 import tracemalloc
-from dataclasses import replace
+from copy import copy
+from dataclasses import dataclass, replace
 from itertools import pairwise
 
 import pyarrow as pa
@@ -248,3 +249,24 @@ def test_an_offset_and_a_time_beyond_64_bits_wrap_around_as_in_java() -> None:
         (2**63 - 1, 2**63 - 1),
         (-(2**63), -(2**63)),
     ]
+
+
+@dataclass
+class Bid:
+    price: int
+
+
+def test_a_copy_of_a_dataclass_reader_reads_the_same() -> None:
+    reader = codec.DataclassJson(
+        ("", 0, None, None, Bid, (("price", 0, int, None, None, ()),)), repr
+    )
+    assert copy(reader).decode(b'{"price":7}') == Bid(7)
+
+
+def test_the_value_of_a_message_is_replaced_only_by_bytes_or_none() -> None:
+    messages = []
+    codec.read_messages(GOOD, GOOD[HEADER_BYTES:], "orders", 0, 0, messages)
+    messages[0].set_value(b"new")
+    with pytest.raises(TypeError, match="bytes or None"):
+        messages[0].set_value("text")
+    assert messages[0].value() == b"new"
