@@ -26,6 +26,8 @@ BLOCK_SIZE = 100
 BLOCKS = range(20_000, 32_700, BLOCK_SIZE)
 SPARE_PORTS = 10
 """The end of a block is for programs that also listen on the ports after the one they were given."""
+REPLACED_PORTS = {0, *range(6060, 6200)}
+"""Any port, and those that a console or a worker tries by default."""
 BIND_REALLY = socket.socket.bind
 START_REALLY = BrokerProcess.start
 
@@ -54,9 +56,9 @@ class OwnPorts:
         raise OSError("all blocks of ports are claimed")
 
     def bind(self, own_socket, address):
-        """Like `socket.bind`, but port 0 means the next of this process's ports."""
+        """Like `socket.bind`, but with the next own port in place of one of the `REPLACED_PORTS`."""
         is_tcp = own_socket.family != socket.AF_UNIX and own_socket.type == socket.SOCK_STREAM
-        if is_tcp and address[1] == 0 and os.getpid() == self.pid:
+        if is_tcp and address[1] in REPLACED_PORTS and os.getpid() == self.pid:
             address = address[0], self.take(), *address[2:]
         BIND_REALLY(own_socket, address)
 
@@ -89,7 +91,6 @@ def _own_ports():
         ports = OwnPorts(claims)
         patch.setattr(socket.socket, "bind", lambda *arguments: ports.bind(*arguments))
         patch.setattr(BrokerProcess, "start", start_on_own_port)
-        patch.setenv("FLOWLOG_WORKER_HTTP", f"{LOOPBACK}:0")
         yield
 
 

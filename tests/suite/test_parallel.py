@@ -34,14 +34,15 @@ def test():
     colorsys.changed = os.environ["CHANGED"] = "yes"
 """
 TAKES_PORTS = """
-import socket
 from pathlib import Path
 from flowlog.base.ports import free_ports
+from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.testing.broker_process import BrokerProcess
+from flowlog.web.server import listen
 from tests.waiting import wait_until
 
 def test(tmp_path):
-    with socket.create_server(("127.0.0.1", 0)) as server, BrokerProcess(tmp_path) as broker:
+    with listen(DEFAULT_HTTP) as server, BrokerProcess(tmp_path) as broker:
         ports = [server.getsockname()[1], broker.port, *free_ports(150)]
     Path(f"{__name__}.ports").write_text(" ".join(map(str, ports)))
     wait_until(lambda: len(list(Path().glob("*.ports"))) == 2)
@@ -93,7 +94,7 @@ def test_files_share_no_port_with_each_other_or_with_the_kernels_choice(tmp_path
     assert done.returncode == 0, done.stdout
     ports = [int(port) for path in tmp_path.glob("*.ports") for port in path.read_text().split()]
     assert len(set(ports)) == 2 * 152
-    assert max(ports) < 32_768
+    assert 20_000 <= min(ports) < max(ports) < 32_768
 
 
 def test_a_program_that_a_file_leaves_running_is_killed(tmp_path):
