@@ -8,7 +8,6 @@ import signal
 import sqlite3
 import subprocess
 import sys
-import threading
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -297,22 +296,10 @@ def test_commands_reach_flowlog_dev_and_read_its_folder_afterwards(code, ok):
     deliver("3.csv", (5, "east", 2))
     command = [sys.executable, "-m", "flowlog", "dev", code, *DATA, "--port", "0", "--no-reload"]
     env = {name: value for name, value in os.environ.items() if not name.startswith("FLOWLOG_")}
-    with Process(
-        [*command, "--http", "127.0.0.1:0"],
-        env=env,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-    ) as dev:
-        watchdog = threading.Timer(120, dev.kill)
-        watchdog.start()
-        try:
-            assert any(b"serving queries" in line for line in dev.stdout)
-            while "east" not in values(ok, "scan", "stats", "--wait", "60s"):
-                assert dev.poll() is None
-        finally:
-            dev.send_signal(signal.SIGINT)
-            dev.communicate()
-            watchdog.cancel()
+    with Process([*command, "--http", "127.0.0.1:0"], Path("dev.log"), env=env) as dev:
+        dev.wait_until(lambda: "serving queries" in dev.log, "serving")
+        dev.wait_until(lambda: "east" in values(ok, "scan", "stats", "--wait", "60s"), "counted")
+        dev.send_signal(signal.SIGINT)
     assert values(ok, "scan", "stats")["east"] == {"n": 1, "mean": 2.0}
 
 

@@ -22,38 +22,37 @@ import pytest
 from flowlog.base.ports import LOOPBACK, free_port
 from flowlog.testing.broker_process import BrokerProcess
 
-BLOCK_SIZE = 100
-BLOCKS = range(20_000, 32_700, BLOCK_SIZE)
-SPARE_PORTS = 10
-"""The end of a block is for programs that also listen on the ports after the one they were given."""
+BLOCK_SIZE = 200
+BLOCKS = range(10_000, 32_600, BLOCK_SIZE)
+BLOCKS_MAX = 20
+"""A process that has used up so many leaves the choice to the kernel, and the rest to others."""
+PORT_STEP = 5
+"""Some programs also listen on the ports after the one that they were given."""
 REPLACED_PORTS = {0, *range(6060, 6200)}
 """Any port, and those that a console or a worker tries by default."""
 BIND_REALLY = socket.socket.bind
 START_REALLY = BrokerProcess.start
 
 
+def claimed_ports(claims):
+    """Claim one block after the other, with a UDP socket on its first port, and yield its ports."""
+    for first in random.Random().sample(BLOCKS, BLOCKS_MAX):
+        claim = claims.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+        if binds(claim, (LOOPBACK, first)):
+            yield from filter(is_free, range(first + PORT_STEP, first + BLOCK_SIZE, PORT_STEP))
+
+
 class OwnPorts:
     """The ports of this process. Each is handed out once."""
 
     def __init__(self, claims):
-        self.claims = claims
         self.pid = os.getpid()
         self.lock = threading.Lock()
-        self.unused = iter(())
+        self.unused = claimed_ports(claims)
 
     def take(self):
         with self.lock:
-            while (port := next(filter(is_free, self.unused), None)) is None:
-                self.unused = iter(self.claim_block())
-            return port
-
-    def claim_block(self):
-        """A UDP socket on a block's first port is the claim. It ends with the process."""
-        claim = self.claims.enter_context(socket.socket(type=socket.SOCK_DGRAM))
-        for first in random.Random().sample(BLOCKS, len(BLOCKS)):
-            if binds(claim, (LOOPBACK, first)):
-                return range(first, first + BLOCK_SIZE - SPARE_PORTS)
-        raise OSError("all blocks of ports are claimed")
+            return next(self.unused, 0)
 
     def bind(self, own_socket, address):
         """Like `socket.bind`, but with the next own port in place of one of the `REPLACED_PORTS`."""

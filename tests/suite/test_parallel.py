@@ -94,7 +94,7 @@ def test_files_share_no_port_with_each_other_or_with_the_kernels_choice(tmp_path
     assert done.returncode == 0, done.stdout
     ports = [int(port) for path in tmp_path.glob("*.ports") for port in path.read_text().split()]
     assert len(set(ports)) == 2 * 152
-    assert 20_000 <= min(ports) < max(ports) < 32_768
+    assert 10_000 <= min(ports) < max(ports) < 32_768
 
 
 def test_a_program_that_a_file_leaves_running_is_killed(tmp_path):
