@@ -111,6 +111,9 @@ class Promises:
 
 
 class RandomApp:
+    span_ms = 300
+    """The input's times lie within so many milliseconds, and no two are equal."""
+
     def __init__(
         self,
         seed: int,
@@ -124,13 +127,13 @@ class RandomApp:
         self.promises = promises or Promises()
         self.random = random.Random(seed)
         self.partitions = self.random.choice((1, 2, 2, 3))
-        self.app = fl.App(f"random{seed}", partitions=self.partitions, version=version, wait=wait)
+        self.app = self.new_app(partitions=self.partitions, version=version, wait=wait)
         self.late = self.app.topic("late", value=int)
         self.lines: list[str] = []
         self.inputs: list[Input] = []
         self.streams: list[Stream] = []
         self.tables: list[Table] = []
-        self.times = self.random.sample(range(START_MS, START_MS + 300), 300)
+        self.times = self.random.sample(range(START_MS, START_MS + self.span_ms), self.span_ms)
         self.stream_topics: list[str] = []
         self.deletes: dict[str, list[Delete]] = {}  # by stream; most steps do not pass them on
         self.global_rows: list[Input] = []
@@ -154,8 +157,7 @@ class RandomApp:
                 self.streams.append(made)
             elif made:
                 self.tables.append(made)
-        for node in self.nodes():
-            node.handle.to(self.app.topic(f"out-{node.name}", key=str, value=int))
+        self.add_outputs()
         self.inputs.sort(
             key=lambda r: (
                 r[0] + self.random.randint(0, self.disorder_ms) * (r[1] in self.stream_topics)
@@ -175,6 +177,13 @@ class RandomApp:
             ]
             for turn in range(self.waits + 1)
         ]
+
+    def new_app(self, **options: Any) -> Any:
+        return fl.App(f"random{self.seed}", **options)
+
+    def add_outputs(self) -> None:
+        for node in self.nodes():
+            node.handle.to(self.app.topic(f"out-{node.name}", key=str, value=int))
 
     def kinds_of_steps(self, steps: list[Callable[[], Any]]) -> list[Callable[[], Any]]:
         """Those to draw from. A subclass may choose others."""

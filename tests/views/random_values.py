@@ -8,9 +8,8 @@ from decimal import Decimal
 from itertools import count
 from random import Random
 
-from flowlog.streams.testing import START_MS
-
-START = datetime.fromtimestamp(START_MS / 1000, UTC)
+START = datetime(2026, 1, 1, tzinfo=UTC)
+"""Where the clock of `app.test()` starts."""
 TEXTS = ("a", "b", "", "\\N", "k1")
 NUMBER, TEXT, REAL, DECIMAL, DAY, MOMENT = "number", "text", "real", "decimal", "day", "moment"
 FIRST_DAY, FIRST_MOMENT = f"date '{START.date()}'", f"timestamptz '{START}'"

@@ -12,8 +12,8 @@ from flowlog.streams.topology.analysis.single_partition import needless_repartit
 from flowlog.views.expressions import UnsupportedSqlError
 from tests.streams.accepted_apps import accepted_app
 from tests.streams.random_apps import Table, by_key, key_of
+from tests.streams.random_changing_rows import ChangingRowsApp
 from tests.streams.test_random_apps import backlog, differences, live
-from tests.streams.test_random_changing_rows import ChangingRowsApp
 from tests.views.against_duckdb import Run
 from tests.wire.samples import examples
 
