@@ -113,6 +113,8 @@ class Promises:
 class RandomApp:
     span_ms = 300
     """The input's times lie within so many milliseconds, and no two are equal."""
+    step_range = 3, 8
+    """The fewest and the most steps to draw."""
 
     def __init__(
         self,
@@ -151,7 +153,7 @@ class RandomApp:
         steps = self.kinds_of_steps(steps[:step_count])
         # Few kinds of steps in one app make rare combinations of them likely.
         steps = self.random.sample(steps, self.random.choice((4, 6, len(steps))))
-        for step in self.random.choices(steps, k=self.random.randint(3, 8)):
+        for step in self.random.choices(steps, k=self.random.randint(*self.step_range)):
             made = step()
             if isinstance(made, Stream):
                 self.streams.append(made)

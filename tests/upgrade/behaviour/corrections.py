@@ -1,0 +1,37 @@
+"""The deliberate changes of behaviour, each with its line of the changelog.
+
+An entry belongs to the last release that had the old behaviour, and applies to that release and the
+earlier ones. It should excuse only what the change explains; see the methods of `Difference`:
+
+    Correction(
+        SEVENTH,
+        "A closed session is emitted once.",
+        lambda found: found.is_at("session", "emit=close") and not found.gained,
+    )
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from tests.upgrade.behaviour.comparison import Difference
+from tests.upgrade.releases import RELEASES
+
+
+@dataclass(frozen=True)
+class Correction:
+    """A class of differences that is meant.
+
+    line: one or more whole sentences from the changelog's section after that of the `release`.
+    """
+
+    release: str
+    line: str
+    excuses: Callable[[Difference], bool]
+
+
+CORRECTIONS: list[Correction] = []
+
+
+def corrections_since(release):
+    since = RELEASES[RELEASES.index(release) :]
+    return [correction for correction in CORRECTIONS if correction.release in since]
