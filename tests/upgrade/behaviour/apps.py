@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
+from itertools import count
 from random import Random
 from typing import Annotated
 
@@ -18,7 +19,7 @@ import polars as pl
 
 import flowlog as fl
 from tests.streams.random_apps import HEARTBEATS, KEYS, START_MS, Stream, Table, key_of, mix, same
-from tests.upgrade.behaviour.functions import is_heartbeat, key_text, number_of, watched
+from tests.upgrade.behaviour.functions import Calls, is_heartbeat, key_text, number_of, watched
 from tests.upgrade.behaviour.observed_apps import Query
 from tests.upgrade.behaviour.promises import INPUT, UNORDERED, UPDATES, Promise, Records
 from tests.upgrade.behaviour.slow_calls import ATTEMPTS, Result, SlowCallsApp, result_of
@@ -59,6 +60,17 @@ COLUMNS = {
     **{name: getattr(fl, name)(int) for name in ("count_distinct", "earliest", "latest")},
 }
 COLUMNS_BY_ORDER = {name: getattr(fl, name)(int) for name in ("first", "last", "collect")}
+
+VIEW_PARTS = (
+    r"union all.*_table",
+    r"_table.* over \([^)]*order by",
+    r"^select (?!.*(_table|select|distinct|group|over|limit|left|right|full|semi|anti)).* join ",
+    r" except | intersect ",
+    r"group by",
+)
+"""Patterns for queries whose plans have different steps."""
+CLOCK = r"now\(\)"
+SQL_LETTERS_MAX = 600
 
 
 @dataclass
@@ -116,23 +128,28 @@ class BehaviourApp(SlowCallsApp):
 
     def _lag_ms(self, topic):
         is_behind = topic in self._straggling and self.random.random() < 0.25
-        return self.random.randrange(STRAGGLER_MS) if is_behind else 0
+        return self.random.randrange(0, STRAGGLER_MS, 10) if is_behind else 0
 
     def kinds_of_steps(self, steps):
         steps = [step for step in steps if step not in (self.updates, self.changes)]
         steps += [self.maximum, self.ranked, self.row_join, self.derived_table, self.aggregates]
         steps += [self.in_order, self.sequence, self.sequence, self.rekey, self.frame, self.pattern]
-        steps += [self.stateful, self.event_sourced, self.view, self.view, self.timed_view]
-        steps += [self.global_history, self.window_rows, *[self.window] * 7]
+        steps += [self.stateful, self.event_sourced, self.view, self.timed_view]
+        steps += [self.global_history, self.two_lookups, self.window_rows, *[self.window] * 7]
         steps += [*[self.slow_call] * 3, *[self.with_exact_time] * 7]
-        self._kinds = list(dict.fromkeys(steps))
+        self._turns = [
+            *dict.fromkeys(steps),
+            *(partial(self.view, part) for part in VIEW_PARTS),
+            *(partial(self.stopping, step) for step in (self.plain_step, self.slow_call)),
+        ]
         return [partial(self._add, step) for step in steps]
 
     def add_outputs(self):
         """First add the kind of step whose turn it is, so that a short range of seeds has them all."""
-        self._add(self._kinds[self.seed % len(self._kinds)])
-        if self.has_driver and self.random.random() < 0.4:
-            self._add(self.random.choice((self.wall_timers, self.cron)))
+        self._add(self._turns[self.seed % len(self._turns)])
+        by_the_clock = self.wall_timers, self.cron, partial(self.view, CLOCK), None, None
+        if self.has_driver and (step := by_the_clock[self.seed % len(by_the_clock)]):
+            self._add(step)
         super().add_outputs()
 
     def _add(self, step):
@@ -164,11 +181,17 @@ class BehaviourApp(SlowCallsApp):
         promise = replace(given.at_most(Records.ALL), has_offsets=False, has_ids=False)
         return self.made(name, handle, promise, like=source)
 
+    def stopping(self, step):
+        """A step that stops the app. Little else can be compared then, so few apps have one."""
+        self.needs_stop = True
+        while self.needs_stop:
+            self.write(step())
+
     # Sources
 
-    def _topic(self, name, count=16):
+    def _topic(self, name, size=16):
         self.stream_topics.append(name)
-        self.inputs += [(time, name, key, value) for time, key, value in self.records(count)]
+        self.inputs += [(time, name, key, value) for time, key, value in self.records(size)]
 
     def pattern(self):
         name = self.name("pattern")
@@ -223,6 +246,9 @@ class BehaviourApp(SlowCallsApp):
 
     # Steps without state
 
+    def plain_step(self):
+        return self.plain(self.stream())
+
     def rekey(self):
         source = self.stream()
         name = self.name("rekey", source)
@@ -265,17 +291,16 @@ class BehaviourApp(SlowCallsApp):
         )
         name, given = self.name("stateful", source, form, timing), self.promised[source.name]
         calls, options = self.watch(name, given)
+        has_timer = timing in ("timer", "repeated timer")
 
         def plain(value: int, ctx: fl.Ctx, seen: fl.State[list[int]]) -> int:
             calls.note(value, ctx, state=seen.value)
             seen.value = seen.value or []
             seen.value.append(value)
-            if value < 0 or (value % 4 == 0 and timing != "ttl"):
-                ctx.cancel_timer("quiet") if timing.endswith("timer") and self_timed else None
-            elif timing == "timer":
-                ctx.timer("quiet", after=60)
-            elif timing == "repeated timer":
-                ctx.timer("quiet", after=60, every=50)
+            if has_timer and (value < 0 or value % 4 == 0):
+                ctx.cancel_timer("quiet")
+            elif has_timer:
+                ctx.timer("quiet", after=60, every=None if timing == "timer" else 50)
             if form == "retry" and calls.is_first_attempt(value, ctx):
                 raise ConnectionError
             calls.maybe_fail(value, ctx)
@@ -299,13 +324,12 @@ class BehaviourApp(SlowCallsApp):
                 ctx.cancel_timer("quiet")
             return result
 
-        self_timed = timing in ("timer", "repeated timer")
         options |= {"ttl": 100} if timing == "ttl" else {}
         options |= {"retry": fl.retry(ATTEMPTS, on=ConnectionError)} if form == "retry" else {}
         function = {"map": with_map, "async": awaited}.get(form, plain)
         handle = self.real_app.stream(source.handle, name=name, **options)(function)
         promise = given.at_most(Records.KEY_ORDER)
-        if self_timed:
+        if has_timer:
             handle.on_timer("quiet")(quiet)
         return self.made(name, handle, promise, like=source)
 
@@ -332,7 +356,8 @@ class BehaviourApp(SlowCallsApp):
         is_erasable = self.random.random() < 0.3
         name = self.name("event_sourced", source, f"erasable={is_erasable}")
         promise = Promise(Records.KEY_ORDER, has_times=False)
-        calls, _ = self.watch(name, promise, at_most=Records.DISTINCT, may_fail=False)
+        calls = Calls(name, promise, fails=False)
+        self.calls[name] = calls, Records.DISTINCT
         accounts = self.real_app.aggregate(name, state=int, erasable=is_erasable)
 
         @self.real_app.stream(source.handle, name=f"{name}-commands")
@@ -470,6 +495,17 @@ class BehaviourApp(SlowCallsApp):
         self.query_rows(name, rows)
         self.end_branch(self.made(name, rows, UPDATES), int | None)
 
+    def two_lookups(self):
+        """One table, before and after a `by`. Steps that go by time cannot follow that."""
+        source, table = self.stream(new=1), self.table(new=1)
+        name = self.name("two_lookups", source, table)
+        first = self.real_app.join(source.handle, table.handle, how="left", name=f"{name}-first")
+        moved = first(mix).by(key_of, name=f"{name}-by")
+        handle = self.real_app.join(moved, table.handle, how="left", name=name)(mix)
+        self.end_branch(self.made(name, handle, UNORDERED))
+        self.streams.remove(source)
+        self.tables.remove(table)
+
     def global_history(self):
         source, topic = self.stream(), self.name("global_table")
         table = self.real_app.global_table(topic, key=str, value=int)
@@ -484,13 +520,14 @@ class BehaviourApp(SlowCallsApp):
 
     # Views
 
-    def view(self):
-        """A random query over a stream and a table of the app."""
+    def view(self, part=""):
+        """A random query over a stream and a table of the app, in which this pattern occurs."""
         sources = self.stream(), self.table()
-        queries = Queries(self.random, has_clock=self.has_driver and self.random.random() < 0.4)
-        names = [f"n{len(self.steps)}_{part}" for part in ("stream", "table")]
+        queries = Queries(self.random, has_clock=part == CLOCK)
+        names = [f"n{len(self.steps)}_{kind}" for kind in ("stream", "table")]
         queries.names = dict.fromkeys(names, FIELDS)
-        sql, _ = queries.query(self.random.choice((0, 1, 1)))
+        drawn = (queries.query(self.random.choice((0, 1, 1)))[0] for _ in count())
+        sql = next(sql for sql in drawn if re.search(part, sql) and len(sql) < SQL_LETTERS_MAX)
         read = {name: source for name, source in zip(names, sources, strict=True) if name in sql}
         options = {"partitioned": True} if self.random.random() < 0.25 else {}
         name = self.name("view", *read.values(), *options, sql)

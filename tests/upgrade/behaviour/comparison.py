@@ -101,7 +101,9 @@ def differences_of(earlier, later):
     if earlier["end"] != later["end"]:
         end = f"{later['end']} {later.get('error', '')}".strip()
         return [Difference(seed, "", "end", [earlier["end"]], [end], steps)]
-    assert earlier["app"] == later["app"], f"the sides have generated different apps for {seed}"
+    if earlier["app"] != later["app"]:  # The generator asks whether a view is a table.
+        apps = (run["app"].splitlines() for run in (earlier, later))
+        return [Difference(seed, "", "steps", *apps, steps)]
     old, new = (
         {(step, what): lines for step, what, lines in run["observations"]}
         for run in (earlier, later)

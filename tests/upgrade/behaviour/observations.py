@@ -53,13 +53,13 @@ def _error_text(error):
 
 
 def _stop(app, error):
-    """Which step has stopped the app. The record is definite only if the step's input is one line."""
+    """Which step has stopped the app. The record is definite only if all are taken in one order."""
     cause = error.__cause__
     step = str(cause).partition(" ")[0]
     if step not in app.calls:
         return "", "stop", [_error_text(error)]
-    calls, at_most = app.calls[step]
-    has_order = calls.promise.records is Records.PARTITION_ORDER and at_most >= Records.ALL
+    is_slow = {"slow_call", "suspending", "async", "retry"} & {*app.steps[step].traits}
+    has_order = app.calls[step][0].promise.records is Records.PARTITION_ORDER and not is_slow
     return step, "stop", [repr(cause) if has_order and app.partitions == 1 else error.code]
 
 

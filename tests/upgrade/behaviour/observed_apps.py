@@ -13,8 +13,6 @@ from tests.upgrade.behaviour.promises import INPUT, UNORDERED, UPDATES, Promise,
 APP = "app"
 OTHER_DLQ = "other-dlq"
 POLICIES = {"stop": "stop", "skip": "skip", "dlq": fl.dlq(), "other dlq": fl.dlq(OTHER_DLQ)}
-STOPPING_SHARE = 0.08
-"""Little can be compared once an app has stopped, so in most apps no step with "stop" fails."""
 
 KEEPS_PROMISE = {
     *("filter_map", "flat_map", "awaited", "suspending", "numbered", "deleting", "global_lookup"),
@@ -78,6 +76,8 @@ class ObservedApp(ChangingRowsApp):
         self.queries: list[Query] = []
         self.given_source: Stream | None = None
         """If set, the only stream that new steps read."""
+        self.needs_stop = False
+        """The next step that can fail is to stop the app. Otherwise no step with "stop" fails."""
         self._record_factor = record_factor
         super().__init__(seed, wait="1h")
 
@@ -87,14 +87,17 @@ class ObservedApp(ChangingRowsApp):
 
     def new_app(self, **options):
         self.policy = self.random.choice(("stop", "skip", "dlq", "dlq"))
-        self._may_stop = self.random.random() < STOPPING_SHARE
         self.real_app = fl.App(APP, on_error=POLICIES[self.policy], **options)
         return WatchedApp(self.real_app, self._prepare)
 
     # Sources
 
     def records(self, count):
-        """More than usual, while enough times are left for the other topics."""
+        """More than usual, while enough times are left for the other topics.
+
+        Round times are taken first, so that many records lie exactly on a bound.
+        """
+        self.times.sort(key=lambda time: (time % 10 == 0, time % 5 == 0))
         more = count * self._record_factor
         return super().records(more if len(self.times) - more > 300 else count)
 
@@ -123,8 +126,8 @@ class ObservedApp(ChangingRowsApp):
         if kind == "merge":
             return replace(UNORDERED, has_source=all(each.has_source for each in given))
         if kind == "by":
-            is_one_line = moved.records is Records.PARTITION_ORDER and self.partitions == 1
-            return moved if is_one_line else moved.at_most(Records.ALL)
+            keeps_order = moved.records is Records.PARTITION_ORDER and self.partitions == 1
+            return moved if keeps_order else moved.at_most(Records.ALL)
         return moved.at_most(Records.KEY_ORDER)
 
     def made(self, name, handle, promise, *, like=None):
@@ -141,10 +144,10 @@ class ObservedApp(ChangingRowsApp):
     def watch(self, name, promise, *, at_most=Records.KEY_ORDER, may_fail=True):
         """Draw a step's error policy. Return its `Calls`, and the options for its decorator."""
         policy = self.random.choice((None, None, *POLICIES))
-        stops = (policy or self.policy) == "stop"
-        fails = may_fail and not promise.is_updates and self.random.random() < 0.6
-        if fails and stops:  # Of two such steps, either might stop the app first.
-            fails, self._may_stop = self._may_stop, False
+        may_fail = may_fail and not promise.is_updates
+        fails = may_fail and (policy or self.policy) != "stop" and self.random.random() < 0.7
+        if may_fail and self.needs_stop:
+            policy, fails, self.needs_stop = "stop", True, False
         self.steps[name].traits += [f"on_error={policy}"] * bool(policy) + ["fails"] * fails
         calls = Calls(name, promise, fails)
         self.calls[name] = calls, at_most

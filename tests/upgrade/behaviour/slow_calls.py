@@ -52,7 +52,7 @@ class SlowCallsApp(ObservedApp):
                 [[self.slow_call]] * 4 + [[self.plain, self.slow_call], [self.slow_call] * 2]
             ):
                 last = step(last, last_value)
-                last_value = int | None if isinstance(None, _class_of(value)) else int
+                last_value = int | None if isinstance(None, value) else int
             self.write(last)
 
     def plain(self, source, value=int):
@@ -79,6 +79,8 @@ class SlowCallsApp(ObservedApp):
             at_most = Records.ALL
         if options.get("independent"):
             promise = given.at_most(at_most)
+        if form == "generator" and not given.has_source:  # Its results have no window for an id.
+            promise = replace(promise, has_ids=False)
         # A batch fails as a whole, unless it is called again in parts.
         may_fail = options.get("batch", 1) == 1 or "independent" in options
         if "batch" in options:
@@ -146,10 +148,6 @@ class SlowCallsApp(ObservedApp):
             return [result_of(value, name) for value in values]
 
         return attempt
-
-
-def _class_of(annotation):
-    return getattr(annotation, "__origin__", annotation)
 
 
 def _pause(error):

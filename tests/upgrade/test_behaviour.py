@@ -1,0 +1,153 @@
+"""Generated apps behave on the working tree as they do on the last release; see `behaviour/__main__.py`."""
+
+import re
+from dataclasses import fields
+from functools import cache
+from itertools import product
+from typing import Literal, get_args, get_origin
+
+import pytest
+
+import flowlog as fl
+from flowlog.streams.functions.call_options import CallOptions
+from flowlog.streams.on_error import OnError
+from flowlog.streams.topology.graph.nodes import CallingNode, Node
+from flowlog.streams.topology.topology import all_steps
+from flowlog.streams.windows.emit import When
+from flowlog.streams.windows.kinds import WindowKind
+from tests.upgrade.behaviour.comparison import ROOT, Comparison, runs_of
+from tests.upgrade.behaviour.corrections import CORRECTIONS, Correction, corrections_since
+from tests.upgrade.behaviour.observations import app_of, drive_of
+from tests.upgrade.releases import LAST, RELEASES, SEVENTH, SIXTH, TREE, earlier_release
+
+SEEDS = range(56)
+NOT_GENERATED = {
+    "RouterNode",  # Only a repartitioned app has one.
+    "_RecordedNode",  # It stands for a table of a data folder, without the app's code.
+}
+
+
+@pytest.fixture(scope="module")
+def comparison():
+    return Comparison.of(LAST, TREE, SEEDS, corrections_since(LAST))
+
+
+def test_generated_apps_behave_as_on_the_last_release(comparison):
+    hint = "python -m tests.upgrade.behaviour --first SEED --seeds 1"
+    assert not comparison.differences, f"{comparison.report()}\nTo repeat one: {hint}"
+
+
+def test_nearly_all_apps_are_compared_and_have_results(comparison):
+    finished = [run for run in comparison.compared if run["end"] == "finished"]
+    assert not [run["trace"] for run in comparison.earlier if run["end"] == "broken"]
+    assert len(finished) >= 0.85 * len(SEEDS), comparison.not_compared()
+    lines = {}
+    for run in finished:
+        for _, what, some in run["observations"]:
+            lines.setdefault(what, []).append(some)
+    for what in "results", "rows", "calls":
+        assert sum(map(bool, lines[what])) >= 0.8 * len(lines[what]), f"too many have no {what}"
+    for what in "dead letters", "late records", "sent records", "index":
+        assert sum(map(bool, lines[what])) >= 3, f"too few have {what}"
+
+
+# What the seeds cover
+
+
+@cache
+def nodes_of(seed):
+    topology = app_of(seed).real_app.topology()
+    stores = (node for _, node in topology.stores())
+    return {*all_steps(topology), *stores, *topology.global_tables}
+
+
+@pytest.fixture(scope="module")
+def nodes(comparison):
+    """The steps of the apps that the tree has run to their end."""
+    seeds = (run["seed"] for run in comparison.later if run["end"] == "finished")
+    return [node for seed in seeds for node in nodes_of(seed)]
+
+
+def subclasses(base):
+    found = set(base.__subclasses__())
+    return {
+        each
+        for each in found.union(*map(subclasses, found))
+        if each.__module__.startswith("flowlog.")
+    }
+
+
+def test_each_class_of_node_is_generated(nodes):
+    generated = {base for node in nodes for base in type(node).__mro__}
+    assert {each.__name__ for each in subclasses(Node) - generated} <= NOT_GENERATED
+
+
+def test_each_kind_of_window_and_each_emit_feeds_a_slow_call(nodes):
+    calls = (node for node in nodes if node.concurrency)
+    windows = [
+        parent for call in calls for parent in call.parents if getattr(parent, "window", None)
+    ]
+    assert {type(node.window) for node in windows} == set(get_args(WindowKind))
+    assert {node.emit.when for node in windows} == set(When)
+
+
+def test_each_option_of_a_slow_call_is_generated(nodes):
+    options = [node.options for node in nodes if isinstance(node, CallingNode)]
+    for field in fields(CallOptions):
+        assert any(getattr(each, field.name) for each in options), field.name
+
+
+def test_each_error_policy_meets_failures_of_plain_steps_and_of_slow_calls(comparison):
+    def kind_of(policy):
+        return policy if isinstance(policy, str) else type(policy)
+
+    policies = []
+    for part in get_args(OnError):
+        policies += get_args(part) if get_origin(part) is Literal else [part]
+    met = set()
+    for run in comparison.compared:
+        failing = {step["name"] for step in run["steps"] if "fails" in step["traits"]}
+        failing_nodes = (
+            node for node in nodes_of(run["seed"]) if node.name in failing and node.on_error
+        )
+        met |= {(kind_of(node.on_error), bool(node.concurrency)) for node in failing_nodes}
+    assert met == set(product(policies, (False, True)))
+    assert any(run["end"] == "stopped" for run in comparison.compared)
+
+
+# That it can fail
+
+
+def follows_changes(difference):
+    return difference.is_behind("emit=changes", "slow_call")
+
+
+def test_the_changes_that_0_5_0_loses_before_a_slow_call_are_found():
+    """Both sides are released, so this stays true. To save time, only apps with such an `emit=` run."""
+    seeds = [seed for seed in SEEDS if not drive_of(seed).has_driver]
+    seeds = [seed for seed in seeds if "emit=changes" in str(app_of(seed))]
+    runs = runs_of(SIXTH, seeds), runs_of(SEVENTH, seeds)
+    found = Comparison(*runs, [each for each in CORRECTIONS if each.release == SIXTH])
+    assert any(
+        each.what == "results" and each.lost and not each.gained for each in found.differences
+    )
+    assert all(map(follows_changes, found.differences)), found.report()
+
+
+# The corrections
+
+
+def sections():
+    """The text of the changelog for each release after the first, and then for the working tree."""
+    _, *newest_first = re.split(r"^## ", (ROOT / "CHANGELOG.md").read_text(), flags=re.M)
+    return [*reversed(newest_first), ""][1:]
+
+
+def test_each_correction_quotes_the_changelog_of_the_next_release():
+    for correction in CORRECTIONS:
+        assert correction.line.endswith("."), "quote whole sentences"
+        assert correction.line in sections()[RELEASES.index(correction.release)], correction.line
+
+
+def test_each_correction_of_the_last_release_excuses_something(comparison):
+    assert not [each.line for each, count in comparison.excused.items() if not count]
