@@ -8,7 +8,6 @@ from typing import Literal, get_args, get_origin
 
 import pytest
 
-import flowlog as fl
 from flowlog.streams.functions.call_options import CallOptions
 from flowlog.streams.on_error import OnError
 from flowlog.streams.topology.graph.nodes import CallingNode, Node
@@ -16,9 +15,9 @@ from flowlog.streams.topology.topology import all_steps
 from flowlog.streams.windows.emit import When
 from flowlog.streams.windows.kinds import WindowKind
 from tests.upgrade.behaviour.comparison import ROOT, Comparison, runs_of
-from tests.upgrade.behaviour.corrections import CORRECTIONS, Correction, corrections_since
+from tests.upgrade.behaviour.corrections import CORRECTIONS, corrections_since
 from tests.upgrade.behaviour.observations import app_of, drive_of
-from tests.upgrade.releases import LAST, RELEASES, SEVENTH, SIXTH, TREE, earlier_release
+from tests.upgrade.releases import LAST, RELEASES, SEVENTH, SIXTH, TREE
 
 SEEDS = range(56)
 NOT_GENERATED = {
@@ -29,7 +28,9 @@ NOT_GENERATED = {
 
 @pytest.fixture(scope="module")
 def comparison():
-    return Comparison.of(LAST, TREE, SEEDS, corrections_since(LAST))
+    corrections = corrections_since(LAST)
+    seeds = {*SEEDS, *(seed for correction in corrections for seed in correction.seeds)}
+    return Comparison.of(LAST, TREE, sorted(seeds), corrections)
 
 
 def test_generated_apps_behave_as_on_the_last_release(comparison):

@@ -17,9 +17,9 @@ from pathlib import Path
 
 from tests.upgrade.behaviour.comparison import ROOT, Comparison
 from tests.upgrade.behaviour.corrections import corrections_since
-from tests.upgrade.releases import LAST, RELEASES, TREE, command
+from tests.upgrade.releases import LAST, RELEASES, SIXTH, TREE, command
 
-ROUND_SEEDS = 200
+ROUND_SEEDS = 100
 """Differences are printed after each round of so many seeds."""
 
 
@@ -29,7 +29,9 @@ def main():
     )
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=100)
-    parser.add_argument("--release", choices=[*RELEASES, TREE], default=LAST)
+    parser.add_argument(
+        "--release", choices=[*RELEASES[RELEASES.index(SIXTH) :], TREE], default=LAST
+    )
     parser.add_argument("--schedule", type=int, default=0, help="other timing for the tree")
     options = parser.parse_args()
     os.environ.setdefault("FLOWLOG_RELEASES", str(ROOT / ".releases"))

@@ -2,6 +2,8 @@
 
 Values are integers and keys are letters, so that any step can follow any other. A step with other
 results, such as a window or a view, gets its slow calls first, and is then converted or ends its branch.
+
+A release imports this module too. So use a new part of the API only within a step, and in few apps.
 """
 
 import asyncio
@@ -18,11 +20,11 @@ from typing import Annotated
 import polars as pl
 
 import flowlog as fl
-from tests.streams.random_apps import HEARTBEATS, KEYS, START_MS, Stream, Table, key_of, mix, same
+from tests.streams.random_apps import HEARTBEATS, KEYS, START_MS, Stream, Table, key_of, mix
 from tests.upgrade.behaviour.functions import Calls, is_heartbeat, key_text, number_of, watched
 from tests.upgrade.behaviour.observed_apps import Query
 from tests.upgrade.behaviour.promises import INPUT, UNORDERED, UPDATES, Promise, Records
-from tests.upgrade.behaviour.slow_calls import ATTEMPTS, Result, SlowCallsApp, result_of
+from tests.upgrade.behaviour.slow_calls import ATTEMPTS, SlowCallsApp, result_of
 from tests.views.random_queries import FIELDS, Queries
 from tests.views.random_values import Row, random_row
 from tests.views.timed_queries import TimedQueries
@@ -106,10 +108,14 @@ def row_of(value: int) -> Row:
 
 
 class BehaviourApp(SlowCallsApp):
-    """An app with its input. `has_driver`: it runs in `app.test()`, whose clock stands still."""
+    """An app with its input.
 
-    def __init__(self, seed, *, has_driver, record_factor):
-        self.has_driver = has_driver
+    has_driver: it runs in `app.test()`, whose clock stands still.
+    has_backlog: all its input arrives at once.
+    """
+
+    def __init__(self, seed, *, has_driver, has_backlog, record_factor):
+        self.has_driver, self._has_backlog = has_driver, has_backlog
         self.encoders = {}
         """By topic, a function from a record's time and value to its bytes."""
         self.matched_topics = []
@@ -150,6 +156,8 @@ class BehaviourApp(SlowCallsApp):
         by_the_clock = self.wall_timers, self.cron, partial(self.view, CLOCK), None, None
         if self.has_driver and (step := by_the_clock[self.seed % len(by_the_clock)]):
             self._add(step)
+        if self._has_backlog:
+            self.as_columns()
         super().add_outputs()
 
     def _add(self, step):
@@ -213,10 +221,8 @@ class BehaviourApp(SlowCallsApp):
         source = self.made(name, self.real_app.topic(name, key=str, value=int), INPUT)
         if self.random.random() < 0.4:
             source = self.slow_call(source)
-        step = self.random.choice(
-            (self.window, self.window, self.stateful, self.stateful, self.in_order, self.sequence)
-            + (self.pairs, self.history)
-        )
+        others = self.in_order, self.sequence, self.pairs, self.history
+        step = self.random.choice([*[self.window, self.stateful] * 2, *others])
         shared_late, self.given_source = self.late, source
         self.late = self.side_topic(source.name, "late records", UNORDERED)
         if made := step():
@@ -430,12 +436,27 @@ class BehaviourApp(SlowCallsApp):
         kept = source.handle.filter(lambda value: value < 0 or value % 3, name=f"{name}-kept")
         return self.made_table(name, kept.map(result_of, name=name, value=int), like=source)
 
+    def as_columns(self):
+        """Simple aggregates, alone on a busy topic. They get a backlog as columns."""
+        pick, topic = self.random, self.name("topic", "busy")
+        times = sorted(pick.choices(range(START_MS, START_MS + self.span_ms, 5), k=400))
+        self.inputs += [(time, topic, pick.choice(KEYS), pick.randint(1, 99)) for time in times]
+        self.stream_topics.append(topic)
+        source = self.made(topic, self.real_app.topic(topic, key=str, value=int), INPUT)
+        agg = fl.agg(**{name: COLUMNS[name] for name in ("count", "sum", "min", "max", "mean")})
+        for kind in None, pick.choice(("tumbling", "hopping", "hopping by 20", "session")):
+            by, emit = pick.choice((None, key_of)), "close" if kind else "update"
+            name = self.name("as_columns", source, kind, f"emit={emit}", *["by"] * bool(by))
+            window = kind and WINDOWS[kind](grace=self.grace(), **KEPT)
+            table = self.real_app.table(
+                source.handle, name=name, by=by, agg=agg, window=window, emit=emit
+            )
+            self.write(self.made(name, table, Promise(Records.KEY_ORDER) if kind else UPDATES))
+
     def _columns(self, promise):
         """The names of a few aggregates, and the aggregates."""
         columns = COLUMNS | (COLUMNS_BY_ORDER if promise.is_ordered else {})
         names = self.random.sample(list(columns), self.random.randint(1, 3))
-        if self.random.random() < 0.4:  # Only such aggregates run as columns.
-            names = self.random.sample(("count", "sum", "min", "max", "mean"), 2)
         return "+".join(names), fl.agg(**{name: columns[name] for name in names})
 
     def aggregates(self):

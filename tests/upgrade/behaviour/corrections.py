@@ -22,11 +22,13 @@ class Correction:
     """A class of differences that is meant.
 
     line: one or more whole sentences from the changelog's section after that of the `release`.
+    seeds: some that show it, if none of CI's does. An entry that excuses nothing fails a test.
     """
 
     release: str
     line: str
     excuses: Callable[[Difference], bool]
+    seeds: tuple[int, ...] = ()
 
 
 CORRECTIONS: list[Correction] = []

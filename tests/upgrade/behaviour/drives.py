@@ -135,6 +135,7 @@ class Drive:
     name: str
     run: Callable
     has_driver: bool
+    has_backlog: bool = False
     record_factor: int = 2
     repeats_calls: bool = False
 
@@ -144,7 +145,7 @@ DRIVES = (
     WORKERS,
     Drive("one by one", partial(in_test, one_by_one), has_driver=True, record_factor=1),
     WORKERS,
-    Drive("backlog", partial(in_test, backlog), has_driver=True, record_factor=9),
+    Drive("backlog", partial(in_test, backlog), has_driver=True, has_backlog=True, record_factor=4),
     WORKERS,
     Drive("crashes", partial(in_test, crashes), has_driver=True, repeats_calls=True),
     Drive("faults", partial(on_workers, fault_count=2), has_driver=False, repeats_calls=True),

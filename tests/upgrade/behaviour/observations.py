@@ -20,7 +20,12 @@ def drive_of(seed):
 
 def app_of(seed):
     drive = drive_of(seed)
-    return BehaviourApp(seed, has_driver=drive.has_driver, record_factor=drive.record_factor)
+    return BehaviourApp(
+        seed,
+        has_driver=drive.has_driver,
+        has_backlog=drive.has_backlog,
+        record_factor=drive.record_factor,
+    )
 
 
 def observe(seed, schedule=0):
