@@ -115,12 +115,12 @@ class BehaviourApp(SlowCallsApp):
     """
 
     def __init__(self, seed, *, has_driver, has_backlog, record_factor):
-        self.has_driver, self._has_backlog = has_driver, has_backlog
+        self._has_backlog = has_backlog
         self.encoders = {}
         """By topic, a function from a record's time and value to its bytes."""
         self.matched_topics = []
         self._straggling = set()
-        super().__init__(seed, record_factor=record_factor)
+        super().__init__(seed, has_driver=has_driver, record_factor=record_factor)
         shift_ms = MIDNIGHT_MS - START_MS - self.span_ms // 2
         self.first = [(time + shift_ms, *rest) for time, *rest in self.first]
         self.inputs = [
@@ -306,7 +306,7 @@ class BehaviourApp(SlowCallsApp):
             if has_timer and (value < 0 or value % 4 == 0):
                 ctx.cancel_timer("quiet")
             elif has_timer:
-                ctx.timer("quiet", after=60, every=None if timing == "timer" else 50)
+                ctx.timer("quiet", after=60)
             if form == "retry" and calls.is_first_attempt(value, ctx):
                 raise ConnectionError
             calls.maybe_fail(value, ctx)
@@ -326,8 +326,8 @@ class BehaviourApp(SlowCallsApp):
             calls.note("timer", ctx, state=seen.value)
             result = number_of(seen.value)
             seen.value = (seen.value or [])[1:] or None
-            if ctx.timestamp % 3 == 0 or not seen.value:
-                ctx.cancel_timer("quiet")
+            if timing == "repeated timer" and seen.value:
+                ctx.timer("quiet", after=50)  # With `every=`, the batches decide what is skipped.
             return result
 
         options |= {"ttl": 100} if timing == "ttl" else {}

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.upgrade.releases import TREE, command
+from tests.waiting import stretched
 
 ROOT = Path(__file__).parents[3]
 SHOWN_LINES = 4
@@ -22,7 +23,13 @@ def runs_of(release, seeds, schedule=0):
     source = ROOT if release == TREE else python.parents[1] / "source"
     arguments = [python, "-P", Path(__file__).with_name("side.py"), source, schedule, *seeds]
     env = os.environ | {"POLARS_MAX_THREADS": "1"}
-    done = subprocess.run(list(map(str, arguments)), capture_output=True, text=True, env=env)
+    done = subprocess.run(
+        list(map(str, arguments)),
+        capture_output=True,
+        text=True,
+        env=env,
+        timeout=stretched(60 + 5 * len(seeds)),
+    )
     assert done.returncode == 0, f"{release}: {done.stderr[-8000:]}"
     return list(map(json.loads, done.stdout.splitlines()))
 

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from itertools import count
 from typing import Any, NamedTuple
 
 from flowlog.testing.workers import WorkerSimulation
@@ -103,7 +102,7 @@ def on_workers(app, pick, *, fault_count):
         simulation.start_workers(pick.randint(1, 2))
         simulation.settle(QUIET_S)
         duration_s = pick.choice((0.5, 2))
-        for record, number in zip(app.inputs, count()):
+        for number, record in enumerate(app.inputs):
             delay_s = duration_s * number / len(app.inputs)
             simulation.plan(delay_s, partial(write, simulation, app, [record]))
         if fault_count:

@@ -66,7 +66,8 @@ class ObservedApp(ChangingRowsApp):
 
     span_ms, step_range = 900, (1, 4)
 
-    def __init__(self, seed, *, record_factor):
+    def __init__(self, seed, *, has_driver, record_factor):
+        self.has_driver = has_driver
         self.steps: dict[str, Step] = {}
         self.promised: dict[str, Promise] = {}
         """By step, for its results."""
@@ -172,16 +173,17 @@ class ObservedApp(ChangingRowsApp):
             promise = UNORDERED
         elif kind == "lookup":
             promise = self.promised[name]
-        calls, more = self.watch(name, promise, at_most=at_most)
+        # A failure costs all pairs of the record that came second, and that may be either.
+        calls, more = self.watch(name, promise, at_most=at_most, may_fail=kind != "pairs")
         return watched(function, calls, values=values, has_state=has_state), more
 
     # What to compare
 
-    def write(self, stream, what="results"):
+    def write(self, stream):
         """Compare the records of a stream or a table's updates."""
         topic = f"out-{stream.name}"
         stream.handle.to(topic)
-        self.outputs.append(Output(stream.name, what, topic, self.promised[stream.name]))
+        self.outputs.append(Output(stream.name, "results", topic, self.promised[stream.name]))
 
     def side_topic(self, name, what, promise):
         """A topic for a step's late records, or for those that it sends."""

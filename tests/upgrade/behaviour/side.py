@@ -29,7 +29,7 @@ def main(source, schedule, *seeds):
     from tests.upgrade.behaviour.observations import observe
 
     logging.disable()
-    gc.freeze()
+    gc.freeze()  # Frequent collections would take a good part of the time.
     gc.set_threshold(100_000)
     for seed in seeds:
         print(json.dumps(observe(int(seed), int(schedule))), flush=True)

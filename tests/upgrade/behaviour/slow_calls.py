@@ -17,7 +17,8 @@ ATTEMPTS = 3
 class Service:
     """A resource, which stands for the client of a service."""
 
-    offset = 3
+    turns_max = 3
+    """A call waits for fewer turns of the event loop than this."""
 
 
 def result_of(value, *more):
@@ -159,7 +160,7 @@ Result = int | type[fl.Tombstone]
 
 def _async(value, attempt):
     async def call(given: value, ctx: fl.Ctx, service: fl.Resource[Service]) -> Result:
-        for _ in range(number_of(given) % service.offset):  # So a later call may end first.
+        for _ in range(number_of(given) % service.turns_max):  # So a later call may end first.
             await asyncio.sleep(0)
         return attempt([given], [ctx])[0]
 
