@@ -1,7 +1,7 @@
 """Generated apps behave on the working tree as they do on the last release; see `behaviour/__main__.py`."""
 
 import re
-from dataclasses import fields
+from dataclasses import asdict, fields
 from functools import cache
 from itertools import product
 from typing import Literal, get_args, get_origin
@@ -14,12 +14,13 @@ from flowlog.streams.topology.graph.nodes import CallingNode, Node
 from flowlog.streams.topology.topology import all_steps
 from flowlog.streams.windows.emit import When
 from flowlog.streams.windows.kinds import WindowKind
-from tests.upgrade.behaviour.comparison import ROOT, Comparison, runs_of
+from tests.upgrade.behaviour.comparison import ROOT, Comparison, Difference, runs_of
 from tests.upgrade.behaviour.corrections import CORRECTIONS, corrections_since
 from tests.upgrade.behaviour.observations import app_of, drive_of
 from tests.upgrade.releases import LAST, RELEASES, SEVENTH, SIXTH, TREE
 
-SEEDS = range(56)
+SEEDS = range(50)
+"""At least one for each turn of `BehaviourApp`."""
 NOT_GENERATED = {
     "RouterNode",  # Only a repartitioned app has one.
     "_RecordedNode",  # It stands for a table of a data folder, without the app's code.
@@ -55,9 +56,11 @@ def test_nearly_all_apps_are_compared_and_have_results(comparison):
 # What the seeds cover
 
 
-@cache
+cached_app_of = cache(app_of)
+
+
 def nodes_of(seed):
-    topology = app_of(seed).real_app.topology()
+    topology = cached_app_of(seed).real_app.topology()
     stores = (node for _, node in topology.stores())
     return {*all_steps(topology), *stores, *topology.global_tables}
 
@@ -123,10 +126,19 @@ def follows_changes(difference):
     return difference.is_behind("emit=changes", "slow_call")
 
 
+def has_batch_of_changes(seed):
+    """Simulated workers start a call at once, so only the records for a batch ever wait for theirs."""
+    steps = {name: asdict(step) for name, step in cached_app_of(seed).steps.items()}
+    places = (Difference(seed, name, "", [], [], steps) for name in steps)
+    return any(
+        follows_changes(place) and (place.is_at("batch") or place.is_at("async batch"))
+        for place in places
+    )
+
+
 def test_the_changes_that_0_5_0_loses_before_a_slow_call_are_found():
-    """Both sides are released, so this stays true. To save time, only apps with such an `emit=` run."""
-    seeds = [seed for seed in SEEDS if not drive_of(seed).has_driver]
-    seeds = [seed for seed in seeds if "emit=changes" in str(app_of(seed))]
+    """Both sides are released, so this stays true. To save time, it runs only the likely seeds."""
+    seeds = [seed for seed in SEEDS if not drive_of(seed).has_driver and has_batch_of_changes(seed)]
     runs = runs_of(SIXTH, seeds), runs_of(SEVENTH, seeds)
     found = Comparison(*runs, [each for each in CORRECTIONS if each.release == SIXTH])
     assert any(

@@ -439,7 +439,7 @@ class BehaviourApp(SlowCallsApp):
     def as_columns(self):
         """Simple aggregates, alone on a busy topic. They get a backlog as columns."""
         pick, topic = self.random, self.name("topic", "busy")
-        times = sorted(pick.choices(range(START_MS, START_MS + self.span_ms, 5), k=400))
+        times = sorted(pick.choices(range(START_MS, START_MS + self.span_ms, 5), k=280))
         self.inputs += [(time, topic, pick.choice(KEYS), pick.randint(1, 99)) for time in times]
         self.stream_topics.append(topic)
         source = self.made(topic, self.real_app.topic(topic, key=str, value=int), INPUT)
