@@ -17,6 +17,7 @@ from flowlog.streams.windows.kinds import WindowKind
 from tests.upgrade.behaviour.comparison import ROOT, Comparison, Difference, runs_of
 from tests.upgrade.behaviour.corrections import CORRECTIONS, corrections_since
 from tests.upgrade.behaviour.observations import app_of, drive_of
+from tests.upgrade.behaviour.slow_calls import FORMS
 from tests.upgrade.releases import LAST, RELEASES, SEVENTH, SIXTH, TREE
 
 SEEDS = range(50)
@@ -93,6 +94,16 @@ def test_each_kind_of_window_and_each_emit_feeds_a_slow_call(nodes):
     ]
     assert {type(node.window) for node in windows} == set(get_args(WindowKind))
     assert {node.emit.when for node in windows} == set(When)
+
+
+def test_each_emit_feeds_each_form_of_call_where_calls_take_time(comparison):
+    pairs = set()
+    for run in comparison.later:
+        traits = {step["name"]: step["traits"] for step in run["steps"]}
+        if run["end"] == "finished" and not drive_of(run["seed"]).has_driver:
+            for step in run["steps"]:
+                pairs.update(*(product(traits[name], step["traits"]) for name in step["sources"]))
+    assert pairs >= set(product((f"emit={when.value}" for when in When), FORMS))
 
 
 def test_each_option_of_a_slow_call_is_generated(nodes):

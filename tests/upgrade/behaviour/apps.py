@@ -24,7 +24,7 @@ from tests.streams.random_apps import HEARTBEATS, KEYS, START_MS, Stream, Table,
 from tests.upgrade.behaviour.functions import Calls, is_heartbeat, key_text, number_of, watched
 from tests.upgrade.behaviour.observed_apps import Query
 from tests.upgrade.behaviour.promises import INPUT, UNORDERED, UPDATES, Promise, Records
-from tests.upgrade.behaviour.slow_calls import ATTEMPTS, SlowCallsApp, result_of
+from tests.upgrade.behaviour.slow_calls import ATTEMPTS, FORMS, SlowCallsApp, result_of
 from tests.views.random_queries import FIELDS, Queries
 from tests.views.random_values import Row, random_row
 from tests.views.timed_queries import TimedQueries
@@ -156,6 +156,8 @@ class BehaviourApp(SlowCallsApp):
         by_the_clock = self.wall_timers, self.cron, partial(self.view, CLOCK), None, None
         if self.has_driver and (step := by_the_clock[self.seed % len(by_the_clock)]):
             self._add(step)
+        if not self.has_driver and self.seed % 5 == 0:  # Calls take time only on workers.
+            self.before_each_call(list(EMITS)[self.seed // 5 % len(EMITS)])
         if self._has_backlog:
             self.as_columns()
         super().add_outputs()
@@ -469,11 +471,22 @@ class BehaviourApp(SlowCallsApp):
         self.query_rows(name, table)
         self.end_branch(self.made(name, table, UPDATES), dict | None)
 
+    def before_each_call(self, emit):
+        """A window with this `emit=`, before a slow call of each form."""
+        made, value = self._window(self.ordered_stream(), emit, by=None)
+        for form in FORMS:
+            self.write(self.slow_call(made, value | None, form))
+
     def window(self):
-        """Any kind of window with any `emit=`, of a fold or of declared aggregates."""
-        pick, source = self.random, self.stream()
-        kind, emit = pick.choice(list(WINDOWS)), pick.choice(list(EMITS))
-        by = key_of if self.given_source is None and pick.random() < 0.2 else None
+        by = key_of if self.given_source is None and self.random.random() < 0.2 else None
+        made, value = self._window(self.stream(), self.random.choice(list(EMITS)), by)
+        self.end_branch(made, value | None)
+        return None if self.promised[made.name].is_updates else self.converted(made, value)
+
+    def _window(self, source, emit, by):
+        """Any kind of window, of a fold or of declared aggregates; and the type of its values."""
+        pick = self.random
+        kind = pick.choice(list(WINDOWS))
         given = UNORDERED if by else self.promised[source.name]
         # Sessions and sliding windows combine their parts in an order of their own.
         order = given.at_most(Records.ALL) if kind in ("session", "sliding") else given
@@ -496,9 +509,7 @@ class BehaviourApp(SlowCallsApp):
             promise = Promise(Records.KEY_ORDER, has_ids=given.has_ids)
         elif emit == "changes" and given.is_ordered:
             promise = Promise(Records.KEY_ORDER)
-        made = self.made(name, table, promise, like=source)
-        self.end_branch(made, value | None)
-        return None if promise.is_updates else self.converted(made, value)
+        return self.made(name, table, promise, like=source), value
 
     def window_rows(self):
         """The rows of open windows: as they are, ranked, or grouped again."""

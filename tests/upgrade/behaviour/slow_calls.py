@@ -68,9 +68,9 @@ class SlowCallsApp(ObservedApp):
         handle = self.real_app.stream(source.handle, name=name, **options)(step)
         return self._behind(source, name, handle, promise)
 
-    def slow_call(self, source=None, value=int):
+    def slow_call(self, source=None, value=int, form=None):
         source = source or self.stream()
-        form, given = self.random.choice(FORMS), self.promised[source.name]
+        form, given = form or self.random.choice(FORMS), self.promised[source.name]
         options = self._call_options(form, given)
         shown = [f"{option}={setting}" for option, setting in options.items() if option != "retry"]
         name = self.name("slow_call", source, form, *shown, *["retry"] * ("retry" in options))
