@@ -42,7 +42,9 @@ def test_generated_apps_behave_as_on_the_last_release(comparison):
 
 def test_nearly_all_apps_are_compared_and_have_results(comparison):
     finished = [run for run in comparison.compared if run["end"] == "finished"]
-    assert not [run["trace"] for run in comparison.earlier if run["end"] == "broken"]
+    for run in comparison.later:  # The generator has no bug, and the tree refuses only with a code.
+        assert run["end"] != "broken", run["trace"]
+        assert run["end"] != "refused" or run["error"].partition(":")[0].isupper(), run["error"]
     assert len(finished) >= 0.85 * len(SEEDS), comparison.not_compared()
     lines = {}
     for run in finished:
@@ -138,7 +140,7 @@ def follows_changes(difference):
 
 
 def has_batch_of_changes(seed):
-    """Simulated workers start a call at once, so only the records for a batch ever wait for theirs."""
+    """See `slow_calls.WAITING` for why it takes a batch."""
     steps = {name: asdict(step) for name, step in cached_app_of(seed).steps.items()}
     places = (Difference(seed, name, "", [], [], steps) for name in steps)
     return any(

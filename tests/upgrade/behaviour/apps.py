@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
-from itertools import count
+from itertools import count, cycle, islice
 from random import Random
 from typing import Annotated
 
@@ -24,7 +24,7 @@ from tests.streams.random_apps import HEARTBEATS, KEYS, START_MS, Stream, Table,
 from tests.upgrade.behaviour.functions import Calls, is_heartbeat, key_text, number_of, watched
 from tests.upgrade.behaviour.observed_apps import Query
 from tests.upgrade.behaviour.promises import INPUT, UNORDERED, UPDATES, Promise, Records
-from tests.upgrade.behaviour.slow_calls import ATTEMPTS, FORMS, SlowCallsApp, result_of
+from tests.upgrade.behaviour.slow_calls import ATTEMPTS, FORMS, WAITING, SlowCallsApp, result_of
 from tests.views.random_queries import FIELDS, Queries
 from tests.views.random_values import Row, random_row
 from tests.views.timed_queries import TimedQueries
@@ -68,7 +68,6 @@ VIEW_PARTS = (
     r"_table.* over \([^)]*order by",
     r"^select (?!.*(_table|select|distinct|group|over|limit|left|right|full|semi|anti)).* join ",
     r" except | intersect ",
-    r"group by",
 )
 """Patterns for queries whose plans have different steps."""
 CLOCK = r"now\(\)"
@@ -120,6 +119,7 @@ class BehaviourApp(SlowCallsApp):
         """By topic, a function from a record's time and value to its bytes."""
         self.matched_topics = []
         self._straggling = set()
+        self._window_kinds = islice(cycle(WINDOWS), seed // 2 % len(WINDOWS), None)
         super().__init__(seed, has_driver=has_driver, record_factor=record_factor)
         shift_ms = MIDNIGHT_MS - START_MS - self.span_ms // 2
         self.first = [(time + shift_ms, *rest) for time, *rest in self.first]
@@ -146,6 +146,7 @@ class BehaviourApp(SlowCallsApp):
         self._turns = [
             *dict.fromkeys(steps),
             *(partial(self.view, part) for part in VIEW_PARTS),
+            partial(self.with_exact_time, self.expiring_fold),
             *(partial(self.stopping, step) for step in (self.plain_step, self.slow_call)),
         ]
         return [partial(self._add, step) for step in steps]
@@ -212,7 +213,7 @@ class BehaviourApp(SlowCallsApp):
         handle = matched.repartition(name=f"{name}-moved")
         return self.made(name, handle, replace(UNORDERED, has_source=True))
 
-    def with_exact_time(self):
+    def with_exact_time(self, step=None):
         """A step that goes by time, on a topic of its own with late records.
 
         Its task has no other stream, so it is definite what is late, and when timers fire.
@@ -224,7 +225,7 @@ class BehaviourApp(SlowCallsApp):
         if self.random.random() < 0.4:
             source = self.slow_call(source)
         others = self.in_order, self.sequence, self.pairs, self.history
-        step = self.random.choice([*[self.window, self.stateful] * 2, *others])
+        step = step or self.random.choice([*[self.window, self.stateful] * 2, *others])
         shared_late, self.given_source = self.late, source
         self.late = self.side_topic(source.name, "late records", UNORDERED)
         if made := step():
@@ -432,6 +433,16 @@ class BehaviourApp(SlowCallsApp):
             name, source.handle.to_table(name=name, by_time=by_time), like=source
         )
 
+    def expiring_fold(self):
+        """All its rows expire in the end, but its calls show when each did."""
+        source = self.stream()
+        name = self.name("expiring_fold", source)
+        calls, options = self.watch(name, self.promised[source.name], at_most=Records.DISTINCT)
+        fold = watched(add_in_order, calls, values=slice(1, 2), has_state=True)
+        table = self.real_app.table(source.handle, name=name, ttl=100, **options)(fold)
+        self.query_rows(name, table)
+        self.end_branch(self.made(name, table, UPDATES), int | None)
+
     def derived_table(self):
         source = self.table()
         name = self.name("derived_table", source)
@@ -473,9 +484,9 @@ class BehaviourApp(SlowCallsApp):
 
     def before_each_call(self, emit):
         """A window with this `emit=`, before a slow call of each form."""
-        made, value = self._window(self.ordered_stream(), emit, by=None)
+        made, value = self._window(self.stream(new=1), emit, by=None)
         for form in FORMS:
-            self.write(self.slow_call(made, value | None, form))
+            self.write(self.slow_call(made, value | None, form, [WAITING]))
 
     def window(self):
         by = key_of if self.given_source is None and self.random.random() < 0.2 else None
@@ -485,8 +496,7 @@ class BehaviourApp(SlowCallsApp):
 
     def _window(self, source, emit, by):
         """Any kind of window, of a fold or of declared aggregates; and the type of its values."""
-        pick = self.random
-        kind = pick.choice(list(WINDOWS))
+        pick, kind = self.random, next(self._window_kinds)
         given = UNORDERED if by else self.promised[source.name]
         # Sessions and sliding windows combine their parts in an order of their own.
         order = given.at_most(Records.ALL) if kind in ("session", "sliding") else given

@@ -12,6 +12,9 @@ from tests.upgrade.behaviour.promises import Records
 
 FORMS = "async", "bare async", "threads", "generator", "batch", "async batch"
 ATTEMPTS = 3
+WAITING = {"batch": 50, "within": "1s"}
+"""Simulated workers start other calls at once. Only such a batch keeps records through many commits."""
+BATCHES = {"batch": 1}, {"batch": 4}, {"batch": 4, "within": "200ms"}, WAITING
 
 
 class Service:
@@ -33,7 +36,7 @@ class SlowCallsApp(ObservedApp):
 
     def new_app(self, **options):
         # A release that lacks an option refuses the whole app, so most apps do without each.
-        self._has_independent, self._has_pauses = (self.random.random() < 0.2 for _ in range(2))
+        self._has_independent, self._has_pauses = self.seed % 5 == 2, self.seed % 10 in (3, 7)
         app = super().new_app(**options)
 
         @self.real_app.resource
@@ -68,10 +71,10 @@ class SlowCallsApp(ObservedApp):
         handle = self.real_app.stream(source.handle, name=name, **options)(step)
         return self._behind(source, name, handle, promise)
 
-    def slow_call(self, source=None, value=int, form=None):
+    def slow_call(self, source=None, value=int, form=None, batches=BATCHES):
         source = source or self.stream()
         form, given = form or self.random.choice(FORMS), self.promised[source.name]
-        options = self._call_options(form, given)
+        options = self._call_options(form, given, batches)
         shown = [f"{option}={setting}" for option, setting in options.items() if option != "retry"]
         name = self.name("slow_call", source, form, *shown, *["retry"] * ("retry" in options))
 
@@ -100,7 +103,7 @@ class SlowCallsApp(ObservedApp):
         made = self.made(name, handle, promise, like=source)
         return replace(made, prompt=isinstance(source, Stream) and source.prompt)
 
-    def _call_options(self, form, given):
+    def _call_options(self, form, given, batches):
         pick = self.random
         if form == "bare async":
             return {}
@@ -115,8 +118,7 @@ class SlowCallsApp(ObservedApp):
         if pick.random() < 0.6 or ("async" not in form and not options.keys() - {"ordered"}):
             options["retry"] = fl.retry(ATTEMPTS, on=ConnectionError)
         if "batch" in form:
-            options["batch"] = pick.choice((1, 4, 50))
-            options |= pick.choice(({}, {"within": "200ms"}, {"within": "1s"}))
+            options |= pick.choice(batches)
             if options.get("ordered") == "key":
                 del options["ordered"]
         if self._has_independent and options.get("ordered") != "partition" and pick.random() < 0.7:
