@@ -34,6 +34,7 @@ MIDNIGHT_MS = int(datetime.fromisoformat("2025-03-30T00:00+01:00").timestamp()) 
 """The start of a day of 23 hours in Berlin. It is in the middle of the input."""
 STRAGGLER_MS = 250
 """How far a record may be behind on a topic with late records."""
+TIMINGS = "timer", "repeated timer", "ttl"
 KEPT = {"retention": "1000d"}
 
 
@@ -143,8 +144,10 @@ class BehaviourApp(SlowCallsApp):
         steps += [self.stateful, self.event_sourced, self.view, self.timed_view]
         steps += [self.global_history, self.two_lookups, self.window_rows, *[self.window] * 7]
         steps += [*[self.slow_call] * 3, *[self.with_exact_time] * 7]
-        self._turns = [
-            *dict.fromkeys(steps),
+        timed = [partial(self.with_exact_time, partial(self.stateful, each)) for each in TIMINGS]
+        instead = dict(zip((self.window, self.slow_call, self.with_exact_time), timed, strict=True))
+        self._turns = [  # The frequent steps need no turn.
+            *(instead.get(step, step) for step in dict.fromkeys(steps)),
             *(partial(self.view, part) for part in VIEW_PARTS),
             partial(self.with_exact_time, self.expiring_fold),
             *(partial(self.stopping, step) for step in (self.plain_step, self.slow_call)),
@@ -291,15 +294,16 @@ class BehaviourApp(SlowCallsApp):
         source = self.stream()
         return source if self.promised[source.name].is_ordered else self.in_order(source)
 
-    def stateful(self):
-        """A step with `fl.State`. Where time is exact, it has timers or a ttl."""
-        pick, source = self.random, self.ordered_stream()
-        form = pick.choice(("plain", "map", "map", "async", "retry"))
-        timing = (
-            pick.choice(("timer", "repeated timer", "ttl")) if self.given_source else "no timer"
-        )
+    def stateful(self, timing=None):
+        """A step with `fl.State`. Where time is exact, it has timers or a ttl.
+
+        With a given `timing` it surely fails too, so that its state must be restored.
+        """
+        pick, source, must_fail = self.random, self.ordered_stream(), timing is not None
+        form = pick.choice(("plain", "map", *([] if must_fail else ["map", "async", "retry"])))
+        timing = timing or (pick.choice(TIMINGS) if self.given_source else "no timer")
         name, given = self.name("stateful", source, form, timing), self.promised[source.name]
-        calls, options = self.watch(name, given)
+        calls, options = self.watch(name, given, must_fail=must_fail)
         has_timer = timing in ("timer", "repeated timer")
 
         def plain(value: int, ctx: fl.Ctx, seen: fl.State[list[int]]) -> int:

@@ -142,12 +142,14 @@ class ObservedApp(ChangingRowsApp):
 
     # Calls and failures
 
-    def watch(self, name, promise, *, at_most=Records.KEY_ORDER, may_fail=True):
+    def watch(self, name, promise, *, at_most=Records.KEY_ORDER, may_fail=True, must_fail=False):
         """Draw a step's error policy. Return its `Calls`, and the options for its decorator."""
         policy = self.random.choice((None, None, *POLICIES))
         may_fail = may_fail and not promise.is_updates
         fails = may_fail and (policy or self.policy) != "stop" and self.random.random() < 0.7
-        if may_fail and self.needs_stop:
+        if must_fail:
+            policy, fails = self.random.choice(("skip", "dlq")), True
+        elif may_fail and self.needs_stop:
             policy, fails, self.needs_stop = "stop", True, False
         self.steps[name].traits += [f"on_error={policy}"] * bool(policy) + ["fails"] * fails
         calls = Calls(name, promise, fails)
