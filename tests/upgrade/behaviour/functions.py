@@ -84,7 +84,8 @@ class Calls:
 
     def is_first_attempt(self, value, ctx):
         """Whether this is the first call for one of the records whose first call is refused."""
-        record = f"{key_text(ctx.key)} {text_of(value)} {ctx.timestamp}"
+        key = key_text(ctx.key) if self.promise.has_keys else ""
+        record = f"{key} {text_of(value)} {ctx.timestamp if self.promise.has_times else ''}"
         with self._lock:
             is_first = number_of(value) % 4 == 0 and record not in self._refused
             self._refused.add(record)
