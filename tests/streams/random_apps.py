@@ -111,6 +111,11 @@ class Promises:
 
 
 class RandomApp:
+    span_ms = 300
+    """The input's times lie within so many milliseconds, and no two are equal."""
+    step_range = 3, 8
+    """The fewest and the most steps to draw."""
+
     def __init__(
         self,
         seed: int,
@@ -124,13 +129,13 @@ class RandomApp:
         self.promises = promises or Promises()
         self.random = random.Random(seed)
         self.partitions = self.random.choice((1, 2, 2, 3))
-        self.app = fl.App(f"random{seed}", partitions=self.partitions, version=version, wait=wait)
+        self.app = self.new_app(partitions=self.partitions, version=version, wait=wait)
         self.late = self.app.topic("late", value=int)
         self.lines: list[str] = []
         self.inputs: list[Input] = []
         self.streams: list[Stream] = []
         self.tables: list[Table] = []
-        self.times = self.random.sample(range(START_MS, START_MS + 300), 300)
+        self.times = self.random.sample(range(START_MS, START_MS + self.span_ms), self.span_ms)
         self.stream_topics: list[str] = []
         self.deletes: dict[str, list[Delete]] = {}  # by stream; most steps do not pass them on
         self.global_rows: list[Input] = []
@@ -148,14 +153,13 @@ class RandomApp:
         steps = self.kinds_of_steps(steps[:step_count])
         # Few kinds of steps in one app make rare combinations of them likely.
         steps = self.random.sample(steps, self.random.choice((4, 6, len(steps))))
-        for step in self.random.choices(steps, k=self.random.randint(3, 8)):
+        for step in self.random.choices(steps, k=self.random.randint(*self.step_range)):
             made = step()
             if isinstance(made, Stream):
                 self.streams.append(made)
             elif made:
                 self.tables.append(made)
-        for node in self.nodes():
-            node.handle.to(self.app.topic(f"out-{node.name}", key=str, value=int))
+        self.add_outputs()
         self.inputs.sort(
             key=lambda r: (
                 r[0] + self.random.randint(0, self.disorder_ms) * (r[1] in self.stream_topics)
@@ -175,6 +179,13 @@ class RandomApp:
             ]
             for turn in range(self.waits + 1)
         ]
+
+    def new_app(self, **options: Any) -> Any:
+        return fl.App(f"random{self.seed}", **options)
+
+    def add_outputs(self) -> None:
+        for node in self.nodes():
+            node.handle.to(self.app.topic(f"out-{node.name}", key=str, value=int))
 
     def kinds_of_steps(self, steps: list[Callable[[], Any]]) -> list[Callable[[], Any]]:
         """Those to draw from. A subclass may choose others."""
