@@ -139,24 +139,25 @@ def follows_changes(difference):
     return difference.is_behind("emit=changes", "slow_call")
 
 
-def has_batch_of_changes(seed):
-    """See `slow_calls.WAITING` for why it takes a batch."""
+def has_call_behind_changes(seed):
     steps = {name: asdict(step) for name, step in cached_app_of(seed).steps.items()}
-    places = (Difference(seed, name, "", [], [], steps) for name in steps)
-    return any(
-        follows_changes(place) and (place.is_at("batch") or place.is_at("async batch"))
-        for place in places
-    )
+    return any(follows_changes(Difference(seed, name, "", [], [], steps)) for name in steps)
 
 
 def test_the_changes_that_0_5_0_loses_before_a_slow_call_are_found():
     """Both sides are released, so this stays true. To save time, it runs only the likely seeds."""
-    seeds = [seed for seed in SEEDS if not drive_of(seed).has_driver and has_batch_of_changes(seed)]
+    seeds = [
+        seed for seed in SEEDS if not drive_of(seed).has_driver and has_call_behind_changes(seed)
+    ]
     runs = runs_of(SIXTH, seeds), runs_of(SEVENTH, seeds)
     found = Comparison(*runs, [each for each in CORRECTIONS if each.release == SIXTH])
-    assert any(
-        each.what == "results" and each.lost and not each.gained for each in found.differences
-    )
+    losses = [
+        each
+        for each in found.differences
+        if each.what == "results" and each.lost and not each.gained
+    ]
+    for form in "bare async", "batch":
+        assert any(loss.is_at(form) for loss in losses), form
     assert all(map(follows_changes, found.differences)), found.report()
 
 

@@ -487,8 +487,11 @@ class BehaviourApp(SlowCallsApp):
         self.end_branch(self.made(name, table, UPDATES), dict | None)
 
     def before_each_call(self, emit):
-        """A window with this `emit=`, before a slow call of each form."""
-        made, value = self._window(self.stream(new=1), emit, by=None)
+        """A window with this `emit=`, before a slow call of each form.
+
+        It is so long that each key has many results, which queue up before the calls.
+        """
+        made, value = self._window(self.stream(new=1), emit, by=None, kind="calendar")
         for form in FORMS:
             self.write(self.slow_call(made, value | None, form, [WAITING]))
 
@@ -498,9 +501,9 @@ class BehaviourApp(SlowCallsApp):
         self.end_branch(made, value | None)
         return None if self.promised[made.name].is_updates else self.converted(made, value)
 
-    def _window(self, source, emit, by):
+    def _window(self, source, emit, by, kind=None):
         """Any kind of window, of a fold or of declared aggregates; and the type of its values."""
-        pick, kind = self.random, next(self._window_kinds)
+        pick, kind = self.random, kind or next(self._window_kinds)
         given = UNORDERED if by else self.promised[source.name]
         # Sessions and sliding windows combine their parts in an order of their own.
         order = given.at_most(Records.ALL) if kind in ("session", "sliding") else given

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from flowlog.testing.workers import WorkerSimulation
+from tests.upgrade.behaviour.lanes import waiting_calls
 
 QUIET_S = 0.5
 """The apps wait for no silence and no clock, so they are done once they write nothing for this long."""
@@ -95,7 +96,8 @@ def write(simulation, app, records):
 
 @contextmanager
 def on_workers(app, pick, *, fault_count):
-    with closing(WorkerSimulation(app.real_app, pick.randrange(2**32))) as simulation:
+    seed = pick.randrange(2**32)
+    with waiting_calls(), closing(WorkerSimulation(app.real_app, seed)) as simulation:
         for topic in app.matched_topics:
             simulation.cluster.create_topic(topic, app.partitions)
         write(simulation, app, app.first)

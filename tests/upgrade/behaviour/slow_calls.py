@@ -13,7 +13,7 @@ from tests.upgrade.behaviour.promises import Records
 FORMS = "async", "bare async", "threads", "generator", "batch", "async batch"
 ATTEMPTS = 3
 WAITING = {"batch": 50, "within": "1s"}
-"""Simulated workers start other calls at once. Only such a batch keeps records through many commits."""
+"""A batch that keeps its records through many commits."""
 BATCHES = {"batch": 1}, {"batch": 4}, {"batch": 4, "within": "200ms"}, WAITING
 
 
