@@ -1,14 +1,24 @@
 """A program that runs beside a test."""
 
+import os
 import signal
 import subprocess
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
 from tests.waiting import DEADLINE_S, stretched, wait_until
 
 T = TypeVar("T")
+
+
+def _exists(pid: int) -> bool:
+    try:
+        os.getpgid(pid)
+    except ProcessLookupError:
+        return False
+    return True
 
 
 class Process(subprocess.Popen):
@@ -46,6 +56,15 @@ class Process(subprocess.Popen):
         if number in (signal.SIGINT, signal.SIGTERM):
             self._is_asked_to_end = True
         super().send_signal(number)
+
+    def signal_group(self, number: int) -> None:
+        """Signal what is left of the session that this process has begun.
+
+        If its id now belongs to another process, perhaps of another test, nothing is left.
+        """
+        if self.returncode is None or not _exists(self.pid):
+            with suppress(ProcessLookupError):
+                os.killpg(self.pid, number)
 
     def wait(self, timeout: float | None = DEADLINE_S) -> int:
         return super().wait(None if timeout is None else stretched(timeout))

@@ -9,7 +9,6 @@ import subprocess
 import sys
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -88,13 +87,12 @@ class Terminal:
         return output.read_text()
 
     def press_ctrl_c(self, process: Process) -> None:
-        os.killpg(process.pid, signal.SIGINT)
+        process.signal_group(signal.SIGINT)
         process.wait(DEADLINE_S)
 
     def close(self) -> None:
         for process in reversed(self._processes):
-            with suppress(ProcessLookupError):
-                self.press_ctrl_c(process)
+            self.press_ctrl_c(process)
 
     def spawn(self, command: str, **variables: str) -> tuple[Process, Path]:
         """Start a command; return its process and the file that gets its output."""
