@@ -14,8 +14,8 @@ sys.exit('%d.%d' % v[:2] != '$minor' or v < (3, 11, 9) or (3, 12) <= v < (3, 12,
   for release_python in "$python" "${PYTHON:-python3}" "$PWD/.venv-python-$minor/bin/python3"; do
     "$release_python" -c "$fits" 2> /dev/null && return
   done
-  echo "the views of 0.3.0 fail on $("$python" -V), so the releases need a later $minor:" \
-    "the one that PYTHON names, or else conda-forge's" >&2
+  echo "installing conda-forge's Python $minor for the releases, because 0.3.0 needs a later one" \
+    "than $("$python" -V); PYTHON can name another" >&2
   conda_install ".venv-python-$minor" python3 "python=$minor"
   release_python=$PWD/.venv-python-$minor/bin/python3
 }

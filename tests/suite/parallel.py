@@ -75,6 +75,9 @@ class Coordinator:
             return pytest.CollectReport(collector.nodeid, "passed", None, [])
         return None
 
+    def pytest_report_collectionfinish(self):
+        return f"listed {len(self.modules)} files, whose tests are collected when they run"
+
     def pytest_runtestloop(self, session):
         self.is_listing = False
         option = session.config.option

@@ -26,6 +26,11 @@ NOT_GENERATED = {
     "RouterNode",  # Only a repartitioned app has one.
     "_RecordedNode",  # It stands for a table of a data folder, without the app's code.
 }
+ADVICE = """Apps behave differently on the release {release} (earlier) and on this tree (later).
+
+{report}
+To repeat a seed: .venv-test/bin/python -m tests.upgrade.behaviour --first SEED --seeds 1
+If the change is meant, describe it in CHANGELOG.md, and list it in tests/upgrade/behaviour/corrections.py."""
 
 
 @pytest.fixture(scope="module")
@@ -36,8 +41,8 @@ def comparison():
 
 
 def test_generated_apps_behave_as_on_the_last_release(comparison):
-    hint = "python -m tests.upgrade.behaviour --first SEED --seeds 1"
-    assert not comparison.differences, f"{comparison.report()}\nTo repeat one: {hint}"
+    if comparison.differences:
+        pytest.fail(ADVICE.format(release=LAST, report=comparison.report()), pytrace=False)
 
 
 def test_nearly_all_apps_are_compared_and_have_results(comparison):
@@ -173,7 +178,21 @@ def sections():
 def test_each_correction_quotes_the_changelog_of_the_next_release():
     for correction in CORRECTIONS:
         assert correction.line.endswith("."), "quote whole sentences"
-        assert correction.line in sections()[RELEASES.index(correction.release)], correction.line
+        section = sections()[RELEASES.index(correction.release)]
+        assert correction.line in section, "add this to the next release's part of CHANGELOG.md"
+
+
+def test_a_correction_can_cover_the_steps_after_one_and_no_others():
+    steps = {
+        "topic": {"traits": [], "sources": []},
+        "window": {"traits": ["session"], "sources": ["topic"]},
+        "after": {"traits": [], "sources": ["window"]},
+        "beside": {"traits": [], "sources": ["topic"]},
+    }
+    covered = {
+        name for name in steps if Difference(0, name, "", [], [], steps).is_at_or_after("session")
+    }
+    assert covered == {"window", "after"}
 
 
 def test_each_correction_of_the_last_release_excuses_something(comparison):

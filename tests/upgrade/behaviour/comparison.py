@@ -6,7 +6,7 @@ import re
 import subprocess
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tests.upgrade.releases import TREE, command
@@ -62,6 +62,13 @@ class Difference:
     def is_at(self, *traits):
         """Whether its step has all these traits, such as "window" and "emit=close"."""
         return self.step in self.steps and set(traits) <= set(self.steps[self.step]["traits"])
+
+    def is_at_or_after(self, *traits):
+        """Whether its step has all these traits, or gets its records from such a step in any way."""
+        sources = self.steps[self.step]["sources"] if self.step in self.steps else []
+        return self.is_at(*traits) or any(
+            replace(self, step=source).is_at_or_after(*traits) for source in sources
+        )
 
     def is_behind(self, first, second):
         """Whether it is at or behind a step with the trait `second`, whose input is from one with `first`.

@@ -1,12 +1,13 @@
 """The deliberate changes of behaviour, each with its line of the changelog.
 
-An entry belongs to the last release that had the old behaviour, and applies to that release and the
-earlier ones. It should excuse only what the change explains; see the methods of `Difference`:
+An entry names the commit of the last release that had the old behaviour, which for a new change is
+the last line of `releases.txt`. It applies to that release and the earlier ones.
+It should excuse only what the change explains; see the methods of `Difference`:
 
     Correction(
-        SEVENTH,
+        "ebe4f5be",
         "A closed session is emitted once.",
-        lambda found: found.is_at("session", "emit=close") and not found.gained,
+        lambda found: found.is_at_or_after("session", "emit=close") and not found.gained,
     )
 """
 
