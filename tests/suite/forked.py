@@ -38,7 +38,7 @@ class Fork:
         _parent_ends.discard(self.pipe)
         end_s = time.monotonic() + STOP_S
         while self.is_running() and time.monotonic() < end_s:
-            time.sleep(0.002)
+            time.sleep(0.002)  # `waitpid` has no timeout.
         # The group's id is not used again while it has a member. macOS refuses a group of zombies.
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(self.pid, signal.SIGKILL)
