@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from flowlog.base.ports import is_loopback
+from flowlog.base.ports import free_port, is_loopback
 from flowlog.config.file import load_config
 from flowlog.config.sections import HTTP_VARIABLES, HttpSettings, http_settings
 from flowlog.errors import ConfigError
@@ -204,10 +204,13 @@ def claimed_address(address: str) -> Iterator[str]:
     Raises:
         ConfigError: the address cannot be read, or is taken.
     """
+    host, port, _ = parse_http(address)
+    if port == 0:  # The kernel could otherwise give its choice away before the server starts.
+        address = f"{join_address(host, free_port())}+"
     with _claim_and_listen(address, "--http", "HTTP") as listener:
         with listener:
             port = listener.getsockname()[1]
-        yield join_address(parse_http(address)[0], port)
+        yield join_address(host, port)
 
 
 @contextmanager

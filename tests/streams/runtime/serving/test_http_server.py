@@ -53,6 +53,15 @@ def test_a_claimed_port_is_left_to_the_server_that_names_it_until_the_claim_ends
         assert later_server.getsockname()[1] == port
 
 
+def test_the_kernel_keeps_a_port_that_was_claimed_as_port_0() -> None:
+    with claimed_address("127.0.0.1:0") as address:
+        port = int(address.rpartition(":")[2])
+        with socket.socket() as other_program, pytest.raises(OSError, match="in use"):
+            other_program.bind(("127.0.0.1", port))
+        with listen(address) as own_server:
+            assert own_server.getsockname()[1] == port
+
+
 def test_a_named_port_can_be_claimed_although_another_program_uses_its_number_for_udp() -> None:
     port = free_port()
     with socket.socket(type=socket.SOCK_DGRAM) as other_program:
