@@ -14,6 +14,7 @@ from flowlog.streams.topology.graph.nodes import CallingNode, Node
 from flowlog.streams.topology.topology import all_steps
 from flowlog.streams.windows.emit import When
 from flowlog.streams.windows.kinds import WindowKind
+from tests.streams.subclasses import uncovered
 from tests.upgrade.behaviour.comparison import ROOT, Comparison, Difference, runs_of
 from tests.upgrade.behaviour.corrections import CORRECTIONS, corrections_since
 from tests.upgrade.behaviour.observations import app_of, drive_of
@@ -22,10 +23,6 @@ from tests.upgrade.releases import LAST, RELEASES, SEVENTH, SIXTH, TREE
 
 SEEDS = range(50)
 """At least one for each turn of `BehaviourApp`."""
-NOT_GENERATED = {
-    "RouterNode",  # Only a repartitioned app has one.
-    "_RecordedNode",  # It stands for a table of a data folder, without the app's code.
-}
 ADVICE = """Apps behave differently on the release {release} (earlier) and on this tree (later).
 
 {report}
@@ -80,18 +77,8 @@ def nodes(comparison):
     return [node for seed in seeds for node in nodes_of(seed)]
 
 
-def subclasses(base):
-    found = set(base.__subclasses__())
-    return {
-        each
-        for each in found.union(*map(subclasses, found))
-        if each.__module__.startswith("flowlog.")
-    }
-
-
 def test_each_class_of_node_is_generated(nodes):
-    generated = {base for node in nodes for base in type(node).__mro__}
-    assert {each.__name__ for each in subclasses(Node) - generated} <= NOT_GENERATED
+    assert uncovered(Node, nodes) <= {"RouterNode"}  # Only a repartitioned app has one.
 
 
 def test_each_kind_of_window_and_each_emit_feeds_a_slow_call(nodes):

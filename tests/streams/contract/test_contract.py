@@ -28,6 +28,7 @@ from tests.streams.contract.scenario import (
     migration,
     tiny_cache,
 )
+from tests.streams.subclasses import uncovered
 
 SEEDS = range(int(os.environ.get("FLOWLOG_EXAMPLES", "1")))
 BY_DEFAULT = {
@@ -137,19 +138,6 @@ def without_closed(row):
     return row.replace("closed=False", "closed=True")
 
 
-def subclasses(base):
-    """Those of flowlog, however indirect. Importing the nodes has imported their operators."""
-    found = set(base.__subclasses__())
-    found = found.union(*map(subclasses, found))
-    return {one for one in found if one.__module__.startswith("flowlog.")}
-
-
-def uncovered(base, used):
-    """The names of the classes that are not used. A class that others extend counts with them."""
-    covered = {parent for one in used for parent in type(one).__mro__}
-    return {one.__name__ for one in subclasses(base) - covered}
-
-
 @cache
 def built_stores():
     """Each case, with each of its store nodes and that node's operator."""
@@ -164,8 +152,7 @@ def built_stores():
 
 def test_each_store_node_and_operator_has_a_case():
     _, nodes, operators = zip(*built_stores(), strict=True)
-    # That node only describes a stored table to its readers, and never runs.
-    assert uncovered(StoreNode, nodes) - {"_RecordedNode"} == set()
+    assert uncovered(StoreNode, nodes) == set()
     assert uncovered(Operator, operators) == WITHOUT_STORE
 
 
