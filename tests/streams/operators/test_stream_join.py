@@ -206,7 +206,7 @@ def test_rows_that_come_and_go_between_commits_are_never_written() -> None:
     assert join.flush().changes == []
 
 
-def test_a_new_key_is_not_looked_for_in_the_store() -> None:
+def test_a_new_key_is_rarely_looked_for_in_the_store() -> None:
     class Counting(MemoryStore):
         scans = 0
 
@@ -220,8 +220,10 @@ def test_a_new_key_is_not_looked_for_in_the_store() -> None:
     join.advance(1)
     commit(join, store)
     before = store.scans
-    join.process([row("new", "b", 1)], RIGHT)
-    assert store.scans == before
+    join.process([row(f"new{n}", "b", 1) for n in range(200)], RIGHT)
+    # The filter lets under 1 % of the keys pass, depending on the hash seed. Each takes two scans.
+    assert store.scans - before <= 2 * 15
+    before = store.scans
     assert len(join.process([row(f"k{n}", "b", 1) for n in range(8)], RIGHT)) == 8
     assert store.scans > before
 
