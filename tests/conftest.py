@@ -48,6 +48,9 @@ pytest_plugins = [
 # Otherwise AWS libraries may ask a cloud's metadata service for credentials or a region.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
+# The scripts fix the hash seed of the tests. Programs that they start draw their own, as for a user.
+os.environ.pop("PYTHONHASHSEED", None)
+
 EXTERNAL_BOOTSTRAP = os.environ.get("FLOWLOG_TEST_BOOTSTRAP")
 SLOW_TIMEOUT_S = 3_600
 """For tests marked `slow`. All others have the timeout in pyproject.toml."""
