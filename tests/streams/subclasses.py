@@ -4,7 +4,7 @@
 def uncovered(base, used):
     """The names of the subclasses without an object in `used`. An object also covers its base classes."""
     covered = {parent for one in used for parent in type(one).__mro__}
-    # That node only describes a stored table to its readers, and never runs.
+    # A `_RecordedNode` only describes a stored table to its readers, and never runs.
     return {one.__name__ for one in subclasses(base) - covered} - {"_RecordedNode"}
 
 
