@@ -312,7 +312,7 @@ class ReadyAggregation:
     cannot_undo: the columns from which `undo` cannot subtract a value.
     needs_a_value: the columns that the result class cannot hold once all values are subtracted.
     sorted_columns: the fields that a `GroupTable` sets, if it `subtracts`.
-    readers: the functions that its columns are of.
+    inputs: by column, the field or the function that it is of.
     in_groups: None unless it can take its values from columns.
     key_field: the field of the state for `GROUP_KEY`; "" without that column.
     """
@@ -332,10 +332,15 @@ class ReadyAggregation:
     cannot_undo: tuple[str, ...]
     needs_a_value: tuple[str, ...]
     sorted_columns: tuple[SortedColumn, ...]
-    readers: tuple[Callable[[Any], Any], ...]
+    inputs: Mapping[str, Of | None]
     in_groups: GroupFold | None
     key_field: str
     _subtract: Callable[[Any, Any], Any]
+
+    @property
+    def readers(self) -> list[Callable[[Any], Any]]:
+        """The functions that its columns are of, each once."""
+        return [of for of in dict.fromkeys(self.inputs.values()) if callable(of)]
 
     def undo(self, table: str) -> Callable[[Any, Any], Any]:
         """The function that subtracts a value, needed when aggregating a table's changing rows.
@@ -442,7 +447,7 @@ class _Generator:
             ),
             needs_a_value=self._needs_a_value(),
             sorted_columns=tuple(self._sorted.values()),
-            readers=tuple(of for of in self._reads if callable(of)),
+            inputs={name: column.of for name, column in columns.items()},
             in_groups=self._in_groups(functions["update_group"]),
             key_field=_KEY_FIELD if _KEY_FIELD in self._parts else "",
             _subtract=functions["subtract"],

@@ -459,7 +459,7 @@ def add_fold(
     name = checked_name(options.name or step_name(function), "table")
     check_arguments(read, [("its state", UNSET), given_by(source._as_node())])
     check_returns(read, wants_result=True)
-    state_type = _state_type(function, read)
+    state_type = _state_type(read)
     parent = _keyed(source, name, options)
     if options.window is not None and _is_regrouped_table(parent) and not options.drop_empty:
         parent = replace_with_key_node(parent)
@@ -468,7 +468,7 @@ def add_fold(
     node = _fold_node(app, parent, name, options)
     node.state_serde = node.value_serde = serde_for(state_type)
     node.function = function
-    node.init = first_state(function.__name__, state_type, options.init)
+    node.init = first_state(read.name, state_type, options.init)
     node.takes_context = read.takes_context
     node.takes_deletes = read.takes_none(1) and options.window is None and not node.folds_rows
     return node
@@ -714,18 +714,18 @@ def _window_key_serde(inner: Serde[Any], window: WindowKind | None) -> Serde[Any
     return windowed_serde(inner, window.end_of, size_ms)
 
 
-def _state_type(function: Callable[..., Any], read: Function) -> Any:
+def _state_type(read: Function) -> Any:
     first = read.parameter_types[0] if read.parameter_types else UNSET
     state_type = first if first is not UNSET else read.result_type
     if state_type is UNSET:
         raise TopologyError(
-            f"the state's type of {function.__name__} is not known",
+            f"the state's type of {read.name} is not known",
             code="TYPE_UNKNOWN",
-            hint=f"def {function.__name__}(state: State, value: Value) -> State",
+            hint=f"def {read.name}(state: State, value: Value) -> State",
         )
     if not fits(read.result_type, state_type):
         raise TopologyError(
-            f"{function.__name__} takes {type_name(state_type)} as its state"
+            f"{read.name} takes {type_name(state_type)} as its state"
             f" and returns {type_name(read.result_type)}",
             code="TYPE_MISMATCH",
             hint="return the next state, of the same type",

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from flowlog.streams.ports import TopicPart
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.analysis.upstream import steps_behind
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.build_scope import steps_behind
 
 
 def inherit(

@@ -46,7 +46,7 @@ class Tagged:
         self._owner = owner
         self._by_class: dict[type, _Writer] = {}
         self._by_tag: dict[bytes, Serde[Any]] = {}
-        self._upcasts: dict[type, Callable[[Any], Any]] = {}
+        self.upcasts: dict[type, Callable[[Any], Any]] = {}
 
     def __contains__(self, kind: object) -> bool:
         return kind in self._by_class
@@ -75,7 +75,7 @@ class Tagged:
             head = b'{"type":"%s"' % tag
             self._by_class[kind] = _Writer(head, serde.encode, checked(is_output=True).encode)
         else:
-            self._upcasts[kind] = upcast
+            self.upcasts[kind] = upcast
 
     def serde(self) -> Serde[Any]:
         """The serde of a stream of these values. It writes them for any topic, and reads every form.
@@ -122,8 +122,8 @@ class Tagged:
         if (serde := self._by_tag.get(tag)) is None:
             raise ValueError(self._unknown(tag.decode(errors="replace")))
         value = serde.decode(body)
-        for _ in self._upcasts:  # Each at most once.
-            if (upcast := self._upcasts.get(type(value))) is None:
+        for _ in self.upcasts:  # Each at most once.
+            if (upcast := self.upcasts.get(type(value))) is None:
                 break
             value = upcast(value)
         if type(value) not in self._by_class:

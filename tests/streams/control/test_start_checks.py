@@ -522,10 +522,24 @@ def test_an_app_without_internal_topics_has_no_definition_to_log():
 
 
 @pytest.mark.parametrize("change", ["", "key"])
-def test_functions_that_ran_on_another_python_are_reported_as_not_compared(change: str) -> None:
+def test_functions_with_source_are_compared_also_if_they_ran_on_another_python(change):
     inventory = after_running(shop())
     stores = {
         name: msgspec.structs.replace(store, code="9:1234abcd", other_codes=())
+        for name, store in inventory.definition.stores.items()
+    }
+    earlier = msgspec.structs.replace(inventory.definitions[0], stores=stores)
+    warnings = doubts(shop(change).topology(), replace(inventory, definitions=(earlier,)))
+    assert [warning.partition(":")[0] for warning in warnings] == ["counts has changed"] * bool(
+        change
+    )
+
+
+@pytest.mark.parametrize("change", ["", "key"])
+def test_bytecode_that_ran_on_another_python_is_reported_as_not_compared(change: str) -> None:
+    inventory = after_running(shop())
+    stores = {
+        name: msgspec.structs.replace(store, code="9:1234abcd", other_codes=(), used_code={})
         for name, store in inventory.definition.stores.items()
     }
     # The checksum of a step without functions differs only in the version.
@@ -574,7 +588,10 @@ def test_a_change_of_event_time_is_a_warning_that_advises_a_reset(before, now, v
 def test_a_definition_of_an_earlier_release_says_nothing_about_event_time():
     inventory = after_running(readings("at"))
     [definition] = inventory.definitions
-    stores = {x: msgspec.structs.replace(one, times={}) for x, one in definition.stores.items()}
+    stores = {
+        x: msgspec.structs.replace(store, times={}, used_code={})
+        for x, store in definition.stores.items()
+    }
     earlier = msgspec.structs.replace(definition, stores=stores)
     assert not doubts(readings("sent"), replace(inventory, definitions=(earlier,)))
 

@@ -11,7 +11,7 @@ BUGS = {
     "an index is kept although its function has changed": (
         "backfill_derived_table",
         Bug(
-            "topology.identity.code_digest:CodeDigest._function_text",
+            "topology.upkeep.index_digest:IndexDigest._function_text",
             "code_text(function.__code__)",
             "''",
         ),

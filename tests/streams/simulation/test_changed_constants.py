@@ -4,10 +4,11 @@ import sys
 from types import ModuleType
 
 import pytest
-from msgspec.structs import replace
 
 from flowlog.streams.control.commands.accept import accept_tables
-from flowlog.streams.topology.identity.definition import changed_dependencies, define
+from flowlog.streams.topology.identity.definition import define
+from flowlog.streams.topology.identity.table_code import edited_names
+from flowlog.streams.topology.identity.used_code.texts import WITHOUT_SOURCE, function_text
 from tests.streams.simulation.test_changes import actions
 from tests.streams.simulation.test_stale_tables import plan_of, shop, stale
 
@@ -53,8 +54,8 @@ def edited(tmp_path, monkeypatch):
     return load
 
 
-def store_of(app):
-    return define(app.topology(), {}).stores["spent"]
+def code_of(app):
+    return define(app.topology(), {}).stores["spent"].used_code
 
 
 @pytest.mark.parametrize(
@@ -64,7 +65,7 @@ def store_of(app):
         ("19", "21", ["BASE"]),
         ('"a": 1', '"a": 2', ["RATES"]),
         ("n * VAT", "n + VAT", ["gross"]),
-        ("factor=2", "factor=3", ["a default of gross"]),
+        ("factor=2", "factor=3", ["gross"]),
         ("FEE = 3", "FEE = 0", ["FEE"]),
         ("TIP = 4", "TIP = 0", ["TIP"]),
         ("UNUSED = 5", "UNUSED = 6", []),
@@ -72,13 +73,55 @@ def store_of(app):
     ],
 )
 def test_an_edit_is_found_by_its_name(edited, old, new, names):
-    assert changed_dependencies(store_of(edited()), store_of(edited(old, new))) == names
+    assert edited_names(code_of(edited()), code_of(edited(old, new))) == names
 
 
-def test_an_earlier_release_and_another_python_are_not_compared(edited):
-    store = store_of(edited())
-    for earlier in {}, dict.fromkeys(store.dependencies, "another Python:0"):
-        assert not changed_dependencies(replace(store, dependencies=earlier), store)
+def test_the_checksums_are_those_that_apps_have_stored(edited):
+    """Others would make tables stale at an upgrade of flowlog or Python."""
+    assert code_of(edited()) == {
+        "": "ad850dfb",
+        "BASE": "d8819d45",
+        "FEE": "6dd28e9b",
+        "RATES": "36cfcd53",
+        "TIP": "f3b61b38",
+        "VAT": "f4399f9",
+        "WORKER": "45bb7736",
+        "cache": "d4ad5242",
+        "calls": "f4dbdf21",
+        "gross": "788e230",
+        "its init=": "0",
+        "its merge=": "0",
+        "uuid": "d17f50a6",
+    }
+
+
+def test_lambdas_on_one_line_are_told_apart():
+    zero, one, outer = lambda: 0, lambda: 1, lambda first: lambda second: first + second
+    texts = {function_text(function) for function in (zero, one, outer, outer(1))}
+    assert len(texts) == 4
+    assert not any(WITHOUT_SOURCE in text for text in texts)
+
+
+def test_an_earlier_release_and_the_bytecode_of_another_python_are_not_compared(edited):
+    code = code_of(edited())
+    for earlier in {}, dict.fromkeys(code, "another Python:0"):
+        assert not edited_names(earlier, code)
+
+
+def test_too_many_checksums_are_joined_and_still_show_an_edit(edited, monkeypatch):
+    whole = code_of(edited())
+    monkeypatch.setattr("flowlog.streams.topology.identity.table_code.CHECKSUMS_BYTES_MAX", 0)
+    joined = code_of(edited())
+    assert len(joined) == 2
+    assert not edited_names(whole, joined)
+    assert edited_names(whole, code_of(edited("19", "21")))
+    assert edited_names(joined, code_of(edited("19", "21")))
+
+
+def test_a_file_that_was_replaced_after_its_import_does_not_stand_for_its_code(edited, tmp_path):
+    app = edited()
+    (tmp_path / "shop_code.py").write_text(CODE.replace("n * VAT", "n + VAT"))
+    assert code_of(app)["gross"] != code_of(edited("n * VAT", "n + VAT"))["gross"]
 
 
 @pytest.mark.parametrize("remedy", ["accept", "rebuild"])

@@ -23,9 +23,9 @@ from flowlog.streams.control.resources.sink_starts import sink_id
 from flowlog.streams.control.resources.writer_records import files_read_for
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
+from flowlog.streams.topology.analysis.upstream import Upstream, topics_read_by
 from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.upstream import Upstream, topics_read_by
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 

@@ -20,14 +20,16 @@ from flowlog.streams.topology.identity.definition import (
     Definition,
     Staleness,
     StoreDefinition,
-    changed_dependencies,
     compare,
     stores_with_edits,
 )
+from flowlog.streams.topology.identity.table_code import edited_names
 from flowlog.streams.topology.topology import Topology
 
 OTHER_CODE: Final = "it has rows that earlier code computed"
-OTHER_DEPENDENCIES: Final = "it has rows that were computed with an earlier constant or helper"
+OTHER_DEPENDENCIES: Final = (
+    "it has rows that were computed with an earlier constant, method or helper"
+)
 OTHER_TIMES: Final = "it has records at the times of an earlier ts="
 MISSED_RECORDS: Final = "it lacks records that the app read without it"
 COUNTED_HOPS: Final = "an earlier release counted each of its hopping windows several times"
@@ -128,7 +130,7 @@ def _is_undone(topology: Topology, inventory: Inventory, node: StoreNode, now: D
 
 
 def _has_same_functions(old: StoreDefinition | None, new: StoreDefinition) -> bool:
-    if old is None or changed_dependencies(old, new):
+    if old is None or edited_names(old.used_code, new.used_code):
         return False
     changes = compare(Definition({"": old}), Definition({"": new}))
     return not any(change.kind in ("code", "time") for change in changes)

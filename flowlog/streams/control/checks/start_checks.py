@@ -48,10 +48,12 @@ from flowlog.streams.topology.identity.definition import (
     Definition,
     compare,
     define,
+    has_comparable_code,
     output_topics,
     stores_with_edits,
 )
 from flowlog.streams.topology.identity.enum_members import enums_of_app
+from flowlog.streams.topology.identity.table_code import STEPS, edited_names
 from flowlog.streams.topology.topology import (
     Source,
     SubTopology,
@@ -161,6 +163,8 @@ def _code_warnings(
     } - inventory.unaffected_groups
     edits = stores_with_edits(inventory.definition, now)
     edited = edits.keys() - migrated - cleared - inventory.unaffected_groups
+    edited -= {change.store for change in changes if change.kind == "time"}
+    changed |= {name for name in edited if STEPS in edits[name]}
     yield from _late_outputs(topology, inventory, changes)
     for name, topic in {
         change.store: change.detail for change in changes if change.kind == "time"
@@ -191,6 +195,8 @@ def _code_warnings(
             )
             yield turns_stale(node.name, message, OTHER_DEPENDENCIES)
         elif node.name not in migrated and (old := inventory.definition.stores.get(node.name)):
+            if has_comparable_code(old, now.stores[node.name]):
+                continue
             old_python, _, old_code = old.code.partition(":")
             python, _, code = now.stores[node.name].code.partition(":")
             # Steps without functions have the same checksum under any Python.
@@ -198,12 +204,30 @@ def _code_warnings(
                 message = f"it is unknown whether {node.name} has changed: its functions ran on Python 3.{old_python}, and cannot be compared on 3.{python}"
                 hint = rebuild_hint(inventory.app, "ignore this if you have not changed them")
                 yield ChangeFinding(node.name, message, hint=hint)
+    yield from _edited_inputs(inventory.definition, now, changed | edited)
     for node, topic in _new_on_consumed_topics(topology, inventory):
         message = (
             f"{node.name} is new, and lacks the records of {topic} that the app has already read"
         )
         yield turns_stale(node.name, message, MISSED_RECORDS, _BACKFILL if node.folding else "")
     yield from _late_sinks(topology, inventory, migrated)
+
+
+def _edited_inputs(
+    before: Definition, now: Definition, reported: Collection[str]
+) -> Iterator[ChangeFinding]:
+    """Warnings for edits of commands, sources and steps whose results a store reads from a topic."""
+    for name in sorted((before.stores.keys() & now.stores.keys()).difference(reported)):
+        if edits := edited_names(before.stores[name].input_code, now.stores[name].input_code):
+            message = (
+                f"{edits[0]} has changed, and {name} has read records that the earlier code wrote:"
+                " a fresh run may give other rows"
+            )
+            hint = (
+                "ignore this if the change is meant only for new records. A rebuild would read the"
+                " same records again, so correct wrong ones with new commands or records"
+            )
+            yield ChangeFinding(name, message, hint=hint)
 
 
 def _has_missed_records(topology: Topology, inventory: Inventory, node: StoreNode) -> bool:

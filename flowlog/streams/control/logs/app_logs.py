@@ -106,7 +106,7 @@ def record_definition(
 def _logged_facts(definition: Definition) -> object:
     """A definition's id, and what that does not cover."""
     stores = {
-        name: (store.dependencies, store.enums, store.event_enums)
+        name: (store.used_code, store.input_code, store.enums, store.event_enums)
         for name, store in definition.stores.items()
     }
     return definition.id, definition.stale, definition.enums, stores

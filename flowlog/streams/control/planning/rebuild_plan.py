@@ -23,6 +23,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.refusals import RESET, unfinished_reset
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange, Versions, role_of
+from flowlog.streams.topology.analysis.upstream import looked_up_by
 from flowlog.streams.topology.graph.names import (
     CRON_SUFFIX,
     WALL_TIMERS_SUFFIX,
@@ -48,7 +49,6 @@ from flowlog.streams.topology.topology import (
     internal_partition_counts,
 )
 from flowlog.streams.topology.upkeep.build_scope import kept_stores, steps_off
-from flowlog.streams.topology.upkeep.upstream import looked_up_by
 
 from .carried_letters import LetterCarrier
 from .corrections import correction_gaps

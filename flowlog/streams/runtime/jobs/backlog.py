@@ -27,10 +27,10 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import HeldTime, TaskPosition
+from flowlog.streams.topology.analysis.upstream import Upstream
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.file_inputs import FileInputs, ranks_of
-from flowlog.streams.topology.upkeep.upstream import Upstream
 
 from .job import Backlog, IsOver, Job, JobTools, Need
 

@@ -25,8 +25,8 @@ from flowlog.streams.operators.changing_rows.unreported import Place
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.analysis.upstream import topics_by_hop
 from flowlog.streams.topology.graph.nodes import StoreNode
-from flowlog.streams.topology.upkeep.upstream import topics_by_hop
 
 from .barrier import Positions
 from .job import IsOver, Job, JobTools, Need

@@ -1,6 +1,7 @@
-"""Detects edits of the user functions that computed a store's state, by checksums of their code.
+"""Checksums of the bytecode of a step's own functions, which are a part of the id of a `Definition`.
 
-The app's stored `Definition` has these checksums.
+They are a stored format that all releases share, and some differences in them stop an app. Whether a
+table is stale is for `table_code` to say.
 """
 
 from __future__ import annotations

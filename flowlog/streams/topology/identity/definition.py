@@ -30,9 +30,9 @@ from .checksums import (
     time_origins,
     topics_with_keys_of,
 )
-from .dependencies import dependency_checksums
 from .enum_members import Enums, enums_in, enums_of, enums_of_app, moved_members
 from .state_forms import form_change, have_same_values, state_form
+from .table_code import STEPS, Checksums, are_comparable, edited_names, table_checksums
 
 MIGRATED_AWAY: Final = "rows were migrated from the type that this code has"
 
@@ -55,7 +55,7 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     row_functions: see `row_functions`.
     times: see `time_origins`; only for a store that depends on time.
     keys: by source whose keys the store has, the `origin_of` that source's `key=`.
-    dependencies: see `dependency_checksums`. They are no part of the definition's id.
+    used_code, input_code: see `table_checksums`. They are no part of the definition's id.
     enums, event_enums: those in its rows, and in its events. They are no part of the id either.
     """
 
@@ -73,7 +73,8 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     row_functions: dict[str, str] = {}
     times: dict[str, str] = {}
     keys: dict[str, str] = {}
-    dependencies: dict[str, str] = {}
+    used_code: Checksums = {}
+    input_code: Checksums = {}
     enums: Enums = {}
     event_enums: Enums = {}
 
@@ -182,10 +183,12 @@ def define(
     }
     own_ids = {name: topic_ids.get(name, "") for name in own if name not in failed.values()}
     definition_id = f"{_hash(state, own_ids)}.{_hash(stores, topics, inputs)}"
+    checksums = table_checksums(topology)
     for _, node in topology.stores():
         stores[node.name] = replace(
             stores[node.name],
-            dependencies=dependency_checksums(node),
+            used_code=checksums[node.name].used_code,
+            input_code=checksums[node.name].input_code,
             enums=enums_of(node.stored_serdes),
             event_enums=enums_in([node.events.data_type()] if node.events else []),
         )
@@ -306,7 +309,8 @@ def compare(before: Definition, now: Definition) -> Iterator[Change]:
                 yield Change(name, "key", topic)
         is_other = is_other_code(old.code, new.code)
         if is_other and {old.code, *old.other_codes}.isdisjoint((new.code, *new.other_codes)):
-            yield Change(name, "code")
+            if not has_comparable_code(old, new) or edited_names(old.used_code, new.used_code):
+                yield Change(name, "code")
         elif is_other and old.outputs is None and new.outputs:
             yield Change(name, "output")
         if old.outputs is not None:
@@ -317,23 +321,19 @@ def compare(before: Definition, now: Definition) -> Iterator[Change]:
             )
 
 
-def changed_dependencies(old: StoreDefinition, new: StoreDefinition) -> list[str]:
-    """The names of the constants and helpers that both have, and that were edited.
-
-    Such an edit is no `Change`, because it must never lead to a refusal.
-    """
-    return [
-        name
-        for name, checksum in old.dependencies.items()
-        if is_other_code(checksum, new.dependencies.get(name, checksum))
-    ]
+def has_comparable_code(old: StoreDefinition, new: StoreDefinition) -> bool:
+    """Whether `used_code` shows each edit of the steps. Releases up to 0.5.0 have recorded only `code`."""
+    return are_comparable(old.used_code.get(STEPS, ""), new.used_code.get(STEPS, ""))
 
 
 def stores_with_edits(before: Definition, now: Definition) -> dict[str, list[str]]:
-    """By store, its `changed_dependencies`, if it has any."""
+    """By store, the names of the edited code that computes it, if there is any.
+
+    Such an edit is no `Change`, because it must never lead to a refusal.
+    """
     edits = {}
     for store in before.stores.keys() & now.stores.keys():
-        if names := changed_dependencies(before.stores[store], now.stores[store]):
+        if names := edited_names(before.stores[store].used_code, now.stores[store].used_code):
             edits[store] = names
     return edits
 

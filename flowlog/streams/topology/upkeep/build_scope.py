@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
+from flowlog.streams.topology.analysis.upstream import steps_behind
 from flowlog.streams.topology.graph.names import HELD_SUFFIX
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.walks import reachable, steps_from
-from flowlog.streams.topology.topology import SubTopology, Topology, all_steps
+from flowlog.streams.topology.topology import Topology, all_steps
 
 
 def kept_stores(topology: Topology, recomputed: Collection[str]) -> frozenset[str]:
@@ -54,11 +55,6 @@ def steps_left_out(topology: Topology, calling: Collection[str]) -> frozenset[No
         step for step in all_steps(topology) if step.record_function and step.name in calling
     )
     return frozenset(steps_from(*callers))
-
-
-def steps_behind(sub_topology: SubTopology) -> set[Node]:
-    """The steps whose time a task of this sub-topology moves."""
-    return steps_from(*(source.node for source in sub_topology.sources))
 
 
 def _needed_for(topology: Topology, targets: Iterable[Node]) -> set[Node]:

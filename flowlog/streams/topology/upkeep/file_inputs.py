@@ -5,12 +5,11 @@ from __future__ import annotations
 from functools import cache
 
 from flowlog.streams.connectors.corrections import CorrectedSource, SourceChange
+from flowlog.streams.topology.analysis.upstream import Upstream, looked_up_by, topics_read_by
 from flowlog.streams.topology.graph.connectors import DeclaredSource
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.walks import steps_from
 from flowlog.streams.topology.topology import Topology, all_steps
-
-from .upstream import Upstream, looked_up_by, topics_read_by
 
 
 class FileInputs:

@@ -18,8 +18,9 @@ from flowlog.streams.state.index_values import encode_each
 from flowlog.streams.topology.graph.indexes import TableIndex, declared_type
 from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.identity.checksums import code_text
-from flowlog.streams.topology.identity.code_digest import CodeDigest
 from flowlog.streams.windows.keys import split_store_key
+
+from .index_digest import IndexDigest
 
 ID_BYTES: Final = 6
 ERROR_LENGTH_MAX: Final = 300
@@ -42,7 +43,7 @@ class TableIndexer:
         return self._digest.is_complete
 
     @cached_property
-    def _digest(self) -> CodeDigest:
+    def _digest(self) -> IndexDigest:
         """The digest of all that the index's values depend on.
 
         With a function it includes the name, so that a user can force a new build.
@@ -50,7 +51,7 @@ class TableIndexer:
         node, index = self._node, self._index
         aggregation = node.folding.aggregation if node.folding else None
         serde = node.state_serde if index.is_of_state else node.result_serde
-        return CodeDigest(
+        return IndexDigest(
             tuple(part.by for part in index.parts),
             index.per_window,
             (index.name, sys.version_info.minor) if index.functions else None,

@@ -13,10 +13,10 @@ from flowlog.streams.operators.event_sourcing.command_records import AggregateTo
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.stored.versions import Step, Versions
+from flowlog.streams.topology.analysis.upstream import steps_behind
 from flowlog.streams.topology.graph.nodes import source_topics
 from flowlog.streams.topology.graph.walks import steps_from
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.build_scope import steps_behind
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,12 +19,12 @@ from flowlog.streams.control.resources.letters import open_letters
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.analysis.upstream import Upstream, topics_read_by, written_by
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.walks import has_state, steps_from
 from flowlog.streams.topology.identity.step_digests import WHOLE_APP, StepDigests, part_of, parts_of
 from flowlog.streams.topology.topology import Topology, all_steps
 from flowlog.streams.topology.upkeep.build_scope import steps_left_out
-from flowlog.streams.topology.upkeep.upstream import Upstream, topics_read_by, written_by
 
 
 @dataclass(frozen=True, slots=True)

@@ -133,7 +133,8 @@ class Recompute:
         versions = VersionLog(admin, name).refresh()
         self._live = application_id(name, versions.live)
         self._is_switching = bool(versions.next)
-        record = self._file.read() or self._as_computed(CodeRecord(), digests.parts)
+        stored = self._file.read()
+        record = stored or self._as_computed(CodeRecord(), digests.parts)
         topics = {**record.sinks, **{sink.name: sink.topic.name for sink in sinks_of(topology)}}
         ids = ids_of(admin, set(topics.values()) & admin.partition_counts().keys())
         now = (sink_id(name, sink, ids[topic]) for sink, topic in topics.items() if topic in ids)
@@ -146,11 +147,15 @@ class Recompute:
         )
         change = survey_change(admin, topology)
         is_comparable = record.digested_by == _VERSIONS
-        # The digests know the values of constants, so another spelling of one is no edit here.
-        findings = [
-            finding for finding in change.findings if finding.stale_because != OTHER_DEPENDENCIES
-        ]
-        change = replace(change, findings=findings)
+        if (
+            stored is not None
+        ):  # Its digests have the values of constants, so a new spelling is no edit.
+            findings = [
+                finding
+                for finding in change.findings
+                if finding.stale_because != OTHER_DEPENDENCIES
+            ]
+            change = replace(change, findings=findings)
         edit = Edit(topology, digests.parts, record, change, {}, self._sink_ids)
         inputs = survey_changes(
             admin, topology, code_files(bool(edit.differing)), self._withdrawn, record_dir.parent

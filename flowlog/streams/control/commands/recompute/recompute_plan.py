@@ -19,6 +19,7 @@ from flowlog.streams.control.planning.change_plan import ChangePlan
 from flowlog.streams.control.planning.rebuild_input import InputFacts, gaps_in
 from flowlog.streams.control.planning.rebuild_plan import calling_steps
 from flowlog.streams.stored.kept_results import KeptResults
+from flowlog.streams.topology.analysis.upstream import Upstream, written_by
 from flowlog.streams.topology.graph.connectors import DeclaredConnector, DeclaredSink, sink_topic
 from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.graph.walks import skips_old_events, steps_from
@@ -26,7 +27,6 @@ from flowlog.streams.topology.identity.step_digests import PATTERN, WHOLE_APP, p
 from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology, all_steps
 from flowlog.streams.topology.upkeep.build_scope import steps_left_out
-from flowlog.streams.topology.upkeep.upstream import Upstream, written_by
 
 from .code_record import CodeRecord
 from .input_changes import InputChanges, have_changed, shown_path

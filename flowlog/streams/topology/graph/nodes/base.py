@@ -46,6 +46,7 @@ from flowlog.streams.state.layout import (
 )
 from flowlog.streams.state.store import Store, StoreReader
 from flowlog.streams.topology.graph import wiring
+from flowlog.streams.topology.graph.declarations import Declaration, running_declarations
 from flowlog.streams.topology.graph.former_lists import (
     DequePlace,
     deque_places,
@@ -174,6 +175,7 @@ class Node:
     idle_close_ms: close all its windows after so long without records; None: never.
     schedule: a second store, for its timers or the updates that it holds back.
     owner: the aggregate, if it reads one of that aggregate's own topics.
+    declared_at: the user's lines that have made it.
     """
 
     name: str
@@ -190,6 +192,7 @@ class Node:
     schedule: ScheduleNode | None = None
     owner: Node | None = None
     in_view: ViewPart | None = None
+    declared_at: tuple[Declaration, ...] = field(default_factory=running_declarations, repr=False)
 
     # What holds for all steps of a class
     decodes_stream = False

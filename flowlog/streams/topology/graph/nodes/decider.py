@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -19,7 +19,7 @@ from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.topics import Topic
 
 from .base import SideStoreNode, UserStateNode
-from .facts import EventFacts, TimeFacts
+from .facts import CodeFacts, EventFacts, TimeFacts
 from .step_context import StepContext
 
 _ROW: Final = re.compile(rb'\{"version":(\d+),"state":(.*)\}', re.DOTALL)
@@ -67,6 +67,17 @@ class DeciderNode(UserStateNode):
     def events(self) -> EventFacts:
         model = self.model
         return EventFacts(model.topics.events, model.secrets_topic, model.events.data_type)
+
+    @property
+    def code(self) -> CodeFacts:
+        model, upcasts = self.model, self.model.events.upcasts
+        others = {
+            "its init=": model.init,
+            **_by_class("the handler of", model.appliers),
+            **_by_class("the upcast of", upcasts),
+        }
+        commands = _by_class("the handler of", model.deciders)
+        return CodeFacts(others=others, types=[*model.appliers, *upcasts], commands=commands)
 
     @property
     def result_serde(self) -> Serde[Any]:
@@ -164,3 +175,7 @@ class DeciderNode(UserStateNode):
             cache_entries=context.cache_entries,
             keyring=context.keyring(self.name, secrets) if secrets else None,
         )
+
+
+def _by_class(role: str, functions: Mapping[type, object]) -> dict[str, object]:
+    return {f"{role} {kind.__name__}": function for kind, function in functions.items()}

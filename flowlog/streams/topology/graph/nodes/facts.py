@@ -7,7 +7,7 @@ They are grouped by subject, such as time or keys. `Node` has an attribute for e
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
 from flowlog.schema.model import DataType
@@ -94,6 +94,12 @@ class CodeFacts(NamedTuple):
     """The field that `key_of` reads, if the next store's wiring has that name."""
     options: Sequence[object] = ()
     """Other arguments that may be functions."""
+    others: Mapping[str, object] = {}
+    """All else that it calls for its results, by names that a message can show."""
+    types: Sequence[type] = ()
+    """The classes of its records that its serdes do not name."""
+    commands: Mapping[str, object] = {}
+    """Like `others`, for the functions whose results are stored as events, and never computed again."""
 
 
 class KeyingFacts(NamedTuple):

@@ -106,7 +106,11 @@ class FoldNode(UserStateNode):
 
     @property
     def code(self) -> CodeFacts:
-        return CodeFacts(self.function, self.undo)
+        if self.aggregation is None:
+            others: dict[str, object] = {"its init=": self.init, "its merge=": self.merge}
+        else:
+            others = {f"column {name}": of for name, of in self.aggregation.inputs.items()}
+        return CodeFacts(self.function, self.undo, others=others)
 
     @property
     def folding(self) -> FoldFacts:

@@ -44,7 +44,7 @@ from flowlog.streams.windows.layout import rows_layout
 
 from .base import Node, SideStoreNode, StoreNode
 from .changes import ChangesNode, steps_since_stores
-from .facts import RowFacts, TimeFacts
+from .facts import CodeFacts, RowFacts, TimeFacts
 from .folds import KeyedFoldNode, check_undo
 from .step_context import StepContext
 
@@ -63,6 +63,10 @@ class RowStoreNode(StoreNode):
     @property
     def rows(self) -> RowFacts:
         return RowFacts(repeated_functions=_repeated_up_to(self))
+
+    @property
+    def code(self) -> CodeFacts:
+        return super().code._replace(others={"its function": self.own_functions})
 
     @property
     def follows_tables(self) -> bool:
@@ -436,7 +440,7 @@ class GroupFoldNode(KeyedFoldNode, RowStoreNode):
 
     @property
     def own_functions(self) -> list[Callable[..., Any]]:
-        return [] if self.aggregation is None else list(self.aggregation.readers)
+        return [] if self.aggregation is None else self.aggregation.readers
 
     def check(self) -> None:
         check_undo(self)

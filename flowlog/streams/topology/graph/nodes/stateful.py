@@ -32,7 +32,7 @@ from flowlog.streams.topology.graph import wiring
 
 from .base import SORT_FIRST, Node, ScheduleNode, SideStoreNode, UserStateNode
 from .calling import CallingNode
-from .facts import TimeFacts
+from .facts import CodeFacts, TimeFacts
 from .sources import key_origins
 from .step_context import Pulse, StepContext
 
@@ -104,6 +104,12 @@ class StatefulNode(CallingNode, UserStateNode):
             has_wall_timers=self.wall_schedule is not None,
             pending_store="" if self.schedule is None else self.schedule.name,
         )
+
+    @property
+    def code(self) -> CodeFacts:
+        timers = {**self.timers, **self.wall_timers}
+        others = {f"timer {name}": function for name, function in timers.items()}
+        return super().code._replace(others=others)
 
     @property
     def functions(self) -> list[Function]:

@@ -99,6 +99,11 @@ class MapNode(CallingNode):
         return self.function
 
     @property
+    def code(self) -> CodeFacts:
+        others = {f"the on= of {self.name}": self.global_key} if self.global_key else {}
+        return super().code._replace(others=others)
+
+    @property
     def used_fields(self) -> set[str] | None:
         is_plain = not (self.buffers or self.global_key or self.function.resources)
         return fields_read(self.function.call) if is_plain else None

@@ -9,10 +9,8 @@ from flowlog.streams.topology.graph.nodes import (
     Node,
 )
 from flowlog.streams.topology.graph.sends import sent_topics
-from flowlog.streams.topology.graph.walks import reachable
-from flowlog.streams.topology.topology import Topology, all_steps
-
-from .build_scope import steps_behind
+from flowlog.streams.topology.graph.walks import reachable, steps_from
+from flowlog.streams.topology.topology import SubTopology, Topology, all_steps
 
 
 class Upstream:
@@ -65,6 +63,11 @@ class Upstream:
         yield from self._time_givers.get(node, ())
         for topic in topics_read_by([node]):
             yield from self.writers.get(topic, ())
+
+
+def steps_behind(sub_topology: SubTopology) -> set[Node]:
+    """The steps whose time a task of this sub-topology moves."""
+    return steps_from(*(source.node for source in sub_topology.sources))
 
 
 def topics_by_hop(topology: Topology, number: int) -> list[list[str]]:

@@ -1,7 +1,6 @@
-"""Detects code edits by hashing functions with the constants, helpers and classes that they use.
+"""The id of an index: a hash of its functions, with the constants, helpers and classes that they use.
 
-The `checksums` cover only a function's own code, because a difference there stops the app.
-A different digest only rebuilds an index, so it covers as much as it can.
+It is a stored format. Another hash would have every index built again, and its queries fail meanwhile.
 """
 
 from __future__ import annotations
@@ -20,8 +19,7 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from flowlog.schema.model import SCALAR_CLASSES
-
-from .checksums import code_text
+from flowlog.streams.topology.identity.checksums import code_text
 
 FOLLOWED_MAX: Final = 500
 _CONSTANTS: Final = (
@@ -35,13 +33,11 @@ _CONSTANTS: Final = (
 _LIBRARIES: Final = {*sys.stdlib_module_names, "flowlog", "msgspec", "pydantic", "google"}
 
 
-class CodeDigest:
+class IndexDigest:
     """The digest of some objects, and of all that they refer to.
 
     `is_complete` is False if a function reads an object whose content cannot be compared.
     """
-
-    followed_max = FOLLOWED_MAX
 
     def __init__(self, *parts: object) -> None:
         self.is_complete = True
@@ -70,7 +66,7 @@ class CodeDigest:
             return self._text(tuple(vars(value)[name] for name in read), others)
         if id(value) in self._followed:
             return f"#{self._followed[id(value)][0]}"
-        if len(self._followed) < self.followed_max:
+        if len(self._followed) < FOLLOWED_MAX:
             self._followed[id(value)] = len(self._followed), value
             if (text := self._object_text(value)) is not None:
                 return text

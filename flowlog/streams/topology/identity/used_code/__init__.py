@@ -1,0 +1,1 @@
+"""The detector of changed code. Begin with `search.py`."""

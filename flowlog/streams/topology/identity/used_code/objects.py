@@ -1,0 +1,118 @@
+"""Says what a live object refers to. None of it calls the user's code."""
+
+from __future__ import annotations
+
+import dis
+import re
+import typing
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cached_property, lru_cache, partial, partialmethod, singledispatchmethod
+from inspect import getattr_static
+from itertools import chain, islice
+from operator import attrgetter, methodcaller
+from types import CodeType, FunctionType, MappingProxyType, MethodType, SimpleNamespace
+from typing import Any, Final, NamedTuple
+
+from flowlog.streams.topology.graph.topics import Topic
+
+from .module_source import codes_in
+from .own_code import OwnCode, is_flowlogs
+
+ITEMS_MAX: Final = 1000
+"""So many items of a collection are searched for code. The others are taken for data."""
+_NAME_IN_TEXT: Final = re.compile(r"(?:^|\.)([^\W\d]\w*)")
+"""Matches the attributes in `"address.city"` and in `"{order.total}"`."""
+
+
+class Uses(NamedTuple):
+    """The global variables that a function reads, and the members of objects that it may name."""
+
+    variables: tuple[str, ...]
+    members: frozenset[str]
+
+
+@lru_cache(maxsize=4096)
+def uses_of(code: CodeType) -> Uses:
+    variables, members = set(), set()
+    for inner in codes_in(code):
+        for instruction in dis.get_instructions(inner):
+            if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
+                variables.add(instruction.argval)
+            elif instruction.opcode in dis.hasname:
+                members.add(instruction.argval)
+            elif instruction.opcode in dis.hasconst:
+                members.update(members_named_by(instruction.argval))
+    return Uses(tuple(sorted(variables)), frozenset(members))
+
+
+def members_named_by(value: object) -> Iterator[str]:
+    """The attributes that a text or a getter may stand for."""
+    if isinstance(value, str):
+        yield from _NAME_IN_TEXT.findall(value)
+    elif isinstance(value, attrgetter | methodcaller):
+        yield from members_named_by(value.__reduce__()[1])
+    elif isinstance(value, tuple | frozenset):
+        for part in value:
+            yield from members_named_by(part)
+
+
+def objects_in(value: Any, own: OwnCode) -> list[object]:
+    """The objects that a collection, a wrapper, or an instance of flowlog's or the user's holds."""
+    if isinstance(value, dict | MappingProxyType):
+        pairs = islice(dict.items(value) if isinstance(value, dict) else value.items(), ITEMS_MAX)
+        factory = value.default_factory if isinstance(value, defaultdict) else None
+        return [factory, *chain.from_iterable(pairs)]
+    if isinstance(value, list | tuple | set | frozenset | deque):
+        return list(islice(value, ITEMS_MAX))
+    if isinstance(value, FunctionType):
+        enclosed = (content for _, content in enclosed_by(value))
+        return [*enclosed, value.__defaults__, vars(value).get("__wrapped__")]
+    if isinstance(value, MethodType):
+        return [value.__func__, value.__self__]
+    if isinstance(value, classmethod | staticmethod):
+        return [value.__func__]
+    if isinstance(value, property):
+        return [value.fget, value.fset]
+    if isinstance(value, partial | partialmethod):
+        return [value.func, *value.args, *value.keywords.values()]
+    if isinstance(value, cached_property | singledispatchmethod):
+        return [value.func]
+    if isinstance(value, Topic) or is_app(value):
+        return []
+    if is_flowlogs(value) or own.has(type(value)) or isinstance(value, SimpleNamespace):
+        return list(attributes_of(value).values())
+    return [getattr_static(value, "__wrapped__", None)]
+
+
+def attributes_of(instance: object) -> dict[str, object]:
+    """An instance's attributes and slots, in the order of their names."""
+    attributes = {}
+    with suppress(AttributeError):
+        attributes.update(object.__getattribute__(instance, "__dict__"))
+    for base in type(instance).__mro__:
+        slots = vars(base).get("__slots__", ())
+        for slot in {slots} if isinstance(slots, str) else {*slots} - {"__dict__", "__weakref__"}:
+            with suppress(AttributeError):
+                attributes[slot] = object.__getattribute__(instance, slot)
+    return dict(sorted(attributes.items()))
+
+
+def enclosed_by(function: FunctionType) -> Iterator[tuple[str, object]]:
+    """The variables of enclosing functions that a function uses, with their values."""
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # An empty cell.
+            yield name, cell.cell_contents
+
+
+def field_types(cls: type) -> dict[str, Any]:
+    """A class's annotations, as far as they can be resolved."""
+    try:
+        return typing.get_type_hints(cls, include_extras=True)
+    except Exception:  # An annotation may name a local class, or be any expression.
+        return dict(vars(cls).get("__annotations__", {}))
+
+
+def is_app(value: object) -> bool:
+    return is_flowlogs(value) and hasattr(value, "_roots")
