@@ -79,7 +79,7 @@ def feed(t, shop):
     t.send_raw("reviews", b'{"stars": 3, "votes": 1}', key=b"ada")
     t.send_raw("numbers", b"7", key=b"ada", timestamp=0)
     t.send(shop.clocked, 5000, key="ada")
-    for tick, second in (5, 0), (4, 4), (6, 2), (7, 20):
+    for tick, second in (5, 0), (4, 4), (6, 2), (9, 6), (10, 6), (7, 20):
         t.send(shop.ticks, tick, key="ada", timestamp=second * 1000)
     t.execute(shop.accounts, "ada", shop.Pay(10))
     for price, _ in shop.app.topology().connectors[0].source._function(0):

@@ -19,6 +19,7 @@ from flowlog.streams.topology.graph.resources import DeclaredResource, find_reso
 from flowlog.streams.topology.graph.topics import ts_as_written
 from flowlog.streams.topology.graph.walks import reachable
 from flowlog.streams.topology.topology import Topology, all_steps
+from flowlog.streams.windows.kinds import CustomWindow
 
 from .used_code.own_code import OwnCode
 from .used_code.search import CodeSearch
@@ -185,6 +186,8 @@ class _TableSearch:
         if step.in_view is not None:
             search.add_member_names(re.findall(r"\w+", step.in_view.plan))
             return search.add_given(step.in_view.functions)
+        if isinstance(step.window, CustomWindow):
+            search.texts["its window="].add(search.add_given(step.window.bounds))
         for role, function in code.others.items():
             search.texts[role].add(search.add_given(function))
         is_generated = step.folding is not None and step.folding.aggregation is not None

@@ -142,6 +142,39 @@ def both(limit: int, double: int) -> int:
     return limit + double + 1
 
 
+@app.join(limits, doubled, on=lambda limit: ("bob", "ada", "eve", "ada")[limit // 10])
+def linked(limit: int, double: int) -> int:
+    return limit + double + 1
+
+
+def place(rank: int, limit: int) -> int:
+    return rank * 2 + limit
+
+
+BEST = 1
+limits.top(BEST, by=lambda limit: limit % 21, name="best").to_table(name="places", row=place)
+
+
+SHIFT = 4000
+
+
+def shift(time_ms):
+    return time_ms - time_ms % SHIFT, time_ms - time_ms % SHIFT + SHIFT
+
+
+ticks.count(name="shifts", window=fl.custom_windows(shift, longest="1h", grace="1m"))
+ordered = ticks.in_order(grace="5s", name="ordered", ties=lambda tick: tick % 5)
+ordered.to_table(name="last-in-order")
+total_of(
+    ticks.distinct(lambda tick: tick % 2, within="1h", grace="5s", name="unique"), "unique-total"
+)
+ROWS = 1
+rolled = ticks.rolling(fl.sum(lambda tick: tick * 2), rows=ROWS, grace="5s", name="rolled")
+total_of(rolled.map(sum), "rolled-total")
+LARGEST = 1
+app.table(ticks, name="summary", agg=fl.agg(largest=fl.top(LARGEST, by=int)))
+
+
 @app.resource
 def markup() -> float:
     return 3.0 + 1
