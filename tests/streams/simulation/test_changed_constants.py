@@ -4,8 +4,10 @@ import sys
 from types import ModuleType
 
 import pytest
+from msgspec.structs import replace
 
 from flowlog.streams.control.commands.accept import accept_tables
+from flowlog.streams.control.logs.app_logs import read_definitions, record_definition
 from flowlog.streams.topology.identity.definition import define
 from flowlog.streams.topology.identity.table_code import edited_names
 from flowlog.streams.topology.identity.used_code.texts import WITHOUT_SOURCE, function_text
@@ -100,6 +102,45 @@ def test_lambdas_on_one_line_are_told_apart():
     texts = {function_text(function) for function in (zero, one, outer, outer(1))}
     assert len(texts) == 4
     assert not any(WITHOUT_SOURCE in text for text in texts)
+
+
+LAZY = """
+class Lazy:
+    @property
+    def __class__(self):
+        raise RuntimeError("not configured")
+
+cache = Lazy()
+"""
+HOSTILE = """
+class Rates(list):
+    def __iter__(self):
+        raise RuntimeError("no items")
+
+cache = Rates()
+"""
+
+
+def test_a_lazy_object_is_not_set_up(edited, caplog):
+    assert "VAT" in code_of(edited("cache = {}", LAZY))
+    assert not caplog.messages
+
+
+def test_an_object_that_cannot_be_searched_costs_a_warning_and_the_app_starts(edited, caplog):
+    with edited("cache = {}", HOSTILE).test():
+        assert "edits of the methods and constants of spent cannot be found" in caplog.text
+
+
+def test_a_table_that_0_5_0_has_found_stale_stays_so_after_the_upgrade(edited):
+    with edited().test() as t:
+        t.send("in", 1, key="a")
+        t.deploy(app := edited("19", "21"))
+        admin = t._worker.admin
+        known = read_definitions(admin, "shop")
+        staleness = known[-1].stale["spent"]
+        staleness = replace(staleness, computed_by=replace(staleness.computed_by, used_code={}))
+        record_definition(admin, "shop", replace(known[-1], stale={"spent": staleness}), known)
+        assert stale(t, app) == ["spent"]
 
 
 def test_an_earlier_release_and_the_bytecode_of_another_python_are_not_compared(edited):

@@ -27,9 +27,7 @@ from flowlog.streams.topology.identity.table_code import edited_names
 from flowlog.streams.topology.topology import Topology
 
 OTHER_CODE: Final = "it has rows that earlier code computed"
-OTHER_DEPENDENCIES: Final = (
-    "it has rows that were computed with an earlier constant, method or helper"
-)
+OTHER_DEPENDENCIES: Final = "it has rows that were computed with an earlier constant or helper"
 OTHER_TIMES: Final = "it has records at the times of an earlier ts="
 MISSED_RECORDS: Final = "it lacks records that the app read without it"
 COUNTED_HOPS: Final = "an earlier release counted each of its hopping windows several times"
@@ -125,6 +123,10 @@ def stale_findings(app: str, stale: Iterable[tuple[str, Staleness]]) -> Iterator
 
 def _is_undone(topology: Topology, inventory: Inventory, node: StoreNode, now: Definition) -> bool:
     stale = (inventory.last_logged.stale or {})[node.name]
+    if stale.reason == OTHER_DEPENDENCIES and not (
+        stale.computed_by and stale.computed_by.used_code
+    ):
+        return False  # 0.5.0 has recorded the constant in a form that cannot be compared.
     is_back = _has_same_functions(stale.computed_by, now.stores[node.name])
     return is_back and stale.progress == _progress(topology, inventory, node)
 

@@ -204,7 +204,8 @@ def _code_warnings(
                 message = f"it is unknown whether {node.name} has changed: its functions ran on Python 3.{old_python}, and cannot be compared on 3.{python}"
                 hint = rebuild_hint(inventory.app, "ignore this if you have not changed them")
                 yield ChangeFinding(node.name, message, hint=hint)
-    yield from _edited_inputs(inventory.definition, now, changed | edited)
+    rekeyed = {change.store for change in changes if change.kind == "key"}
+    yield from _edited_inputs(inventory.definition, now, changed | edited | rekeyed)
     for node, topic in _new_on_consumed_topics(topology, inventory):
         message = (
             f"{node.name} is new, and lacks the records of {topic} that the app has already read"

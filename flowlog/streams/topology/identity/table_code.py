@@ -6,6 +6,7 @@ stored format: they are in the app's `Definition`.
 
 from __future__ import annotations
 
+import logging
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -24,6 +25,8 @@ from flowlog.streams.windows.kinds import CustomWindow
 from .used_code.own_code import OwnCode
 from .used_code.search import CodeSearch
 from .used_code.texts import checksum_of
+
+log: Final = logging.getLogger("flowlog.streams.start")
 
 Checksums = dict[str, str]
 """By the name of a function, a method or a constant, the checksums of its texts, with spaces between."""
@@ -123,7 +126,14 @@ class _TableSearch:
         steps = _steps_of(store)
         declared = [(step.name, *step.code.others, *step.code.commands) for step in steps]
         if store not in _searched or _searched[store][0] != declared:
-            found = TableChecksums(self._search(steps), self._search_writers(steps))
+            try:
+                found = TableChecksums(self._search(steps), self._search_writers(steps))
+            except (
+                Exception
+            ) as error:  # The user's objects may raise anything, and the app must start.
+                message = "%s: edits of the methods and constants of %s cannot be found: %r"
+                log.warning(message, self._topology.app, store.name, error)
+                found = TableChecksums({}, {})
             _searched[store] = declared, found
         return _searched[store][1]
 

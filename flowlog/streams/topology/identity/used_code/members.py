@@ -11,6 +11,7 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from .module_source import Binding
+from .objects import is_lazy
 from .own_code import OwnCode
 from .places import UNKNOWN, Place, dotted_name
 
@@ -52,6 +53,7 @@ def members_of(classes: Sequence[Place], cls: type | None, own: OwnCode) -> Iter
     for name, placed in sorted(written.items()):
         statements = [binding.statement for binding, _ in placed]
         value = UNKNOWN if cls is None else vars(cls).get(_stored_name(name, cls), UNKNOWN)
+        value = UNKNOWN if is_lazy(value) else value
         is_method = isinstance(value, _METHODS) or any(map(_is_function, statements))
         is_field = any(map(_is_field, statements))
         overridden = [base for base in bases if name in vars(base)]

@@ -116,3 +116,10 @@ def field_types(cls: type) -> dict[str, Any]:
 
 def is_app(value: object) -> bool:
     return is_flowlogs(value) and hasattr(value, "_roots")
+
+
+def is_lazy(value: object) -> bool:
+    """Whether it is a proxy that even `isinstance` would set up, as Django's settings are."""
+    return not callable(value) and any(
+        "__class__" in vars(base) for base in type(value).__mro__[:-1]
+    )

@@ -33,6 +33,8 @@ class OwnCode:
 
     def has(self, value: object) -> bool:
         """Whether it is a function or a class of the user's."""
+        if not callable(value):
+            return False
         if isinstance(value, FunctionType):
             return self.has_module(value.__globals__)
         if not isinstance(value, type):

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cached_property, partial
+from inspect import ismodule
 from itertools import product
 from logging import Logger
 from operator import attrgetter, itemgetter
@@ -35,7 +36,15 @@ from flowlog.streams.topology.graph.nodes import Node
 
 from .members import Member, members_of, registering_decorators
 from .module_source import FunctionSyntax, defaults_of, namespace_of
-from .objects import attributes_of, enclosed_by, field_types, members_named_by, objects_in, uses_of
+from .objects import (
+    attributes_of,
+    enclosed_by,
+    field_types,
+    is_lazy,
+    members_named_by,
+    objects_in,
+    uses_of,
+)
 from .own_code import OwnCode, is_flowlogs
 from .places import (
     UNKNOWN,
@@ -87,12 +96,13 @@ class CodeSearch:
 
     def add(self, value: object, name: str = "") -> None:
         """Follow any object. `name`: that under which it is used, if it has one."""
-        if type(value) not in _WITHOUT_CODE:
+        if type(value) not in _WITHOUT_CODE and not is_lazy(value):
             self._later(self._follow_object, value, name)
 
     def add_given(self, given: object) -> str:
         """Follow what flowlog was given to call, and return the text of its outermost functions."""
-        return "".join(sorted(set(self._follow_given(given, {}))))
+        called = given.call if isinstance(given, Function) else given
+        return _library_text(called) + "".join(sorted(set(self._follow_given(given, {}))))
 
     def add_record_type(self, annotation: Any) -> None:
         """Follow a type of records or rows. All its fields count, because flowlog fills and stores them."""
@@ -124,7 +134,7 @@ class CodeSearch:
 
     def _is_new(self, *parts: object) -> bool:
         """Whether these objects come together for the first time. They are kept, to keep their ids."""
-        key = tuple(part if isinstance(part, str) else id(part) for part in parts)
+        key = tuple(part if type(part) is str else id(part) for part in parts)
         return self._seen.setdefault(key, parts) is parts
 
     # Objects
@@ -137,10 +147,6 @@ class CodeSearch:
         inner: list[object] = []
         if isinstance(given, Function):
             inner = [given.call]
-        elif isinstance(given, attrgetter | itemgetter):
-            yield repr(given.__reduce__()[1])
-        elif isinstance(given, BuiltinFunctionType) and isinstance(given.__self__, ModuleType):
-            yield given.__name__
         elif isinstance(given, FunctionType) and self._own.has(given):
             yield function_text(given)
             self._later(self._follow_function, given)
@@ -211,7 +217,7 @@ class CodeSearch:
             self._later(self._follow_name, name, module)
         for name, value in enclosed_by(function):
             self.add(value, name)
-            if syntax is not None and not (is_flowlogs(value) or isinstance(value, Logger)):
+            if syntax is not None and not (is_flowlogs(value) or issubclass(type(value), Logger)):
                 self._later(self._follow_name, name, module.around(syntax))
         if syntax is not None:
             self._follow_definition(syntax, module.around(syntax))
@@ -271,7 +277,7 @@ class CodeSearch:
         if value is not UNKNOWN:
             self.values.append((name, value))
             self.add(value, name)
-        if is_flowlogs(value) or isinstance(value, Logger):
+        if is_flowlogs(value) or issubclass(type(value), Logger):
             return  # The definition has the options of topics and tables that matter.
         bindings = place.bindings.get(name) or place.bindings.get("*", [])
         causes: list[ast.AST] = []
@@ -290,7 +296,9 @@ class CodeSearch:
 
     def _registered_in(self, value: object) -> str:
         """The names of the functions and classes in a collection. A decorator may have added them."""
-        items: list[Any] = objects_in(value, self._own) if isinstance(value, dict | list) else []
+        items: list[Any] = (
+            objects_in(value, self._own) if issubclass(type(value), dict | list) else []
+        )
         return ",".join(sorted({item.__name__ for item in items if self._own.has(item)}))
 
     def _follow_source_of(self, name: str, definition: ast.AST, place: Place) -> None:
@@ -383,6 +391,14 @@ class CodeSearch:
                     self._add_constant(name, causes, place)
             elif place.is_source_only or decorators:  # A library may have wrapped the function.
                 self._follow_source_of(name, statement, place)
+
+
+def _library_text(function: object) -> str:
+    """The text of a getter or a built-in function, as in `by=len`; "" for anything else."""
+    if isinstance(function, attrgetter | itemgetter):
+        return repr(function.__reduce__()[1])
+    is_built_in = isinstance(function, BuiltinFunctionType) and ismodule(function.__self__)
+    return getattr(function, "__name__", "") if is_built_in else ""
 
 
 def _known_start_of(text: ast.expr) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import lru_cache
 from types import FunctionType
 from typing import Final
@@ -33,10 +34,10 @@ _WITHOUT_EFFECT: Final = {
 
 def function_text(function: FunctionType) -> str:
     """The text of a function's syntax, or of its bytecode if the source is not at hand."""
-    syntax = source_of(function.__globals__).function_of(function.__code__)
-    return (
-        WITHOUT_SOURCE + code_text(function.__code__) if syntax is None else definition_text(syntax)
-    )
+    with suppress(RecursionError):  # As for hundreds of `elif`.
+        if syntax := source_of(function.__globals__).function_of(function.__code__):
+            return definition_text(syntax)
+    return WITHOUT_SOURCE + code_text(function.__code__)
 
 
 @lru_cache(maxsize=4096)
