@@ -18,6 +18,8 @@ from flowlog.base.text_files import user_path
 from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
 
+from .app_files import import_file, package_of
+
 NOT_FOUND: Final = "APP_NOT_FOUND"
 FAILED: Final = "APP_FAILED"
 
@@ -35,7 +37,8 @@ class AppTarget:
     def source(self) -> Path | None:
         """The file or package folder to watch; None where the module cannot be found."""
         if self.file is not None:
-            return self.file
+            package = package_of(self.file)
+            return self.file if package is None else package.folder
         with _import_path(Path.cwd()):
             try:
                 spec = importlib.util.find_spec(self.module.partition(".")[0])
@@ -107,11 +110,12 @@ def load_app_with_login(text: str) -> Any:
 def _import(target: AppTarget) -> ModuleType:
     try:
         if target.file is not None:
-            return _import_file(target.module, target.file)
+            return import_file(target.file)
         with _import_path(Path.cwd()):
             return importlib.import_module(target.module)
     except ModuleNotFoundError as error:
-        if error.name is not None and (target.module + ".").startswith(error.name + "."):
+        is_target = error.name is not None and f"{target.module}.".startswith(f"{error.name}.")
+        if is_target and target.file is None:
             raise FlowlogError(
                 f"no module {target.module!r}",
                 code=NOT_FOUND,
@@ -127,24 +131,6 @@ def _import(target: AppTarget) -> ModuleType:
         ) from error
     except Exception as error:
         raise _failed(target, error) from error
-
-
-def _import_file(name: str, file: Path) -> ModuleType:
-    """Import a file under its own name, its folder importable as if python had run it."""
-    folder = str(file.parent)
-    if folder not in sys.path:
-        sys.path.insert(0, folder)
-    spec = importlib.util.spec_from_file_location(name, file)
-    assert spec is not None, f"{file} is a python file"
-    assert spec.loader is not None, f"{file} is a python file"
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[name] = module
-    try:
-        spec.loader.exec_module(module)
-    except BaseException:
-        sys.modules.pop(name, None)
-        raise
-    return module
 
 
 def _pick(module: ModuleType, target: AppTarget) -> Any:
@@ -186,7 +172,8 @@ def _failed(target: AppTarget, error: BaseException) -> FlowlogError:
     frames = [
         frame
         for frame in traceback.extract_tb(error.__traceback__)
-        if "importlib" not in frame.filename and Path(frame.filename) != Path(__file__)
+        if "importlib" not in frame.filename
+        and Path(frame.filename).parent != Path(__file__).parent
     ]
     own = [
         frame
