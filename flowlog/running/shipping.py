@@ -20,7 +20,7 @@ import cloudpickle
 import msgspec
 
 from flowlog.errors import ConfigError
-from flowlog.streams.functions.signatures import defined_annotations
+from flowlog.schema.type_hints import import_field_types, type_hints, unresolved_in
 from flowlog.streams.runnable import RunnableApp
 
 _CODECS: Final[Mapping[type, tuple[str, ...]]] = {
@@ -88,11 +88,20 @@ class _Packer(cloudpickle.Pickler):  # type: ignore[misc]
                 return _struct, _struct_parts(obj)
             if typing.is_typeddict(obj) and not _can_be_imported(obj):
                 required = vars(obj)["__required_keys__"]
-                fields = typing.get_type_hints(obj, include_extras=True)
+                fields = type_hints(obj, include_extras=True)
                 return _typed_dict, (obj.__name__, fields, required)
-        if isinstance(obj, FunctionType) and (defined := defined_annotations(obj)) is not None:
-            obj.__annotations__ = defined  # cloudpickle would raise the others' NameError.
+        if isinstance(obj, FunctionType):
+            _drop_undefined_annotations(obj)
         return super().reducer_override(obj)
+
+
+def _drop_undefined_annotations(function: FunctionType) -> None:
+    """From Python 3.14, cloudpickle would raise their NameError."""
+    try:
+        getattr(function, "__annotations__", None)
+    except NameError:
+        hints = type_hints(function, include_extras=True).items()
+        function.__annotations__ = {name: hint for name, hint in hints if not unresolved_in(hint)}
 
 
 def _can_be_imported(cls: type) -> bool:
@@ -107,6 +116,7 @@ def _can_be_imported(cls: type) -> bool:
 
 def _struct_parts(cls: type[msgspec.Struct]) -> tuple[Any, ...]:
     """The fields, methods and options from which `_struct` recreates the class."""
+    import_field_types(cls)
     fields = [
         (field.name, field.type, field.default, field.default_factory, field.encode_name)
         for field in msgspec.structs.fields(cls)
@@ -148,4 +158,5 @@ def _typed_dict(name: str, fields: dict[str, Any], required: frozenset[str]) -> 
 
 
 def _compiled(kind: type, arguments: dict[str, Any]) -> Any:
+    import_field_types(arguments.get("type"))
     return kind(**arguments)

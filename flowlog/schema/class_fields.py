@@ -8,6 +8,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from .type_hints import import_field_types, type_hints
+
 NO_DEFAULT: Final[Any] = msgspec.NODEFAULT
 
 
@@ -27,6 +29,7 @@ class ClassField(NamedTuple):
 def class_fields(annotation: Any) -> list[ClassField] | None:
     """The fields of a class; None unless it is a class with fields."""
     cls = typing.get_origin(annotation) or annotation
+    import_field_types(cls)
     if (declared := pydantic_fields(cls)) is not None:
         return [_pydantic_field(name, info) for name, info in declared.items()]
     if issubclass(cls, msgspec.Struct):
@@ -113,10 +116,7 @@ def filled_in(hint: Any, variables: dict[Any, Any]) -> Any:
 
 
 def _hints(cls: Any) -> dict[str, Any]:
-    try:
-        return typing.get_type_hints(cls, include_extras=True)
-    except NameError:  # A class within a function may name itself.
-        return typing.get_type_hints(cls, localns={cls.__name__: cls}, include_extras=True)
+    return type_hints(cls, include_extras=True)
 
 
 def _given(default: Any) -> Any:

@@ -15,7 +15,10 @@ import flowlog as fl
 from flowlog.running.shipping import pack_app, unpack_app
 
 if TYPE_CHECKING:
-    from decimal import Context as Missing
+    from collections.abc import Iterable
+    from decimal import Decimal
+
+    from _typeshed import Incomplete as Missing
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="needs lazy annotations")
 
@@ -107,3 +110,17 @@ def test_an_app_with_forward_references_can_be_sent_to_workers():
 
     app.topic("in", value=int).map(double).to(app.topic("out", value=int))
     assert results(unpack_app(pack_app(app)), 2) == [4]
+
+
+def test_a_lazy_annotation_gets_its_import_for_type_checkers():
+    @dataclass
+    class Row:
+        price: Decimal
+
+    app = fl.App("shop")
+
+    @app.stream(app.topic("in", value=int), to="out")
+    def rows(number: Missing | None) -> Iterable[Row]:
+        return [Row(number or 0)] * 2
+
+    assert repr(results(app, None)[1].price) == "Decimal('0')"

@@ -22,6 +22,7 @@ from flowlog.schema.annotations import describe, field_annotations
 from flowlog.schema.model import DataType
 from flowlog.streams.connectors.corrections import SourceChange
 from flowlog.streams.connectors.protocols import Chunk, Diagnosis, Source, SourceInfo, SourceRun
+from flowlog.streams.functions.result_types import source_key_type
 from flowlog.streams.records import Rec
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import is_dict, json_serde, type_name
@@ -237,9 +238,7 @@ def _seconds(duration: str | timedelta) -> float:
 def _key_reader(key: Any, value_type: Any) -> tuple[Any, Callable[[Any], Any]]:
     """The key's type, and what takes it from a value."""
     if not isinstance(key, str):
-        with suppress(NameError, TypeError):
-            return typing.get_type_hints(key).get("return"), key
-        return None, key
+        return source_key_type(key), key
     fields = field_annotations(value_type)
     if key in fields:
         return fields[key], (lambda row: row.get(key)) if is_dict(value_type) else attrgetter(key)

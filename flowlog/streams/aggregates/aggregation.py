@@ -36,14 +36,15 @@ from flowlog.schema.annotations import describe, field_annotations
 from flowlog.schema.class_fields import is_generic
 from flowlog.schema.model import DECIMAL_PRECISION, DataType
 from flowlog.streams.column_functions import column_function
-from flowlog.streams.functions.signatures import annotations_of, signature_of
+from flowlog.streams.functions.result_types import column_type
+from flowlog.streams.functions.signatures import signature_of
 from flowlog.streams.operators.changing_rows.group_table import SortedColumn
 from flowlog.streams.operators.group_fold import GroupFold, GroupInput
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.exact import atoms_of, proof_for
 from flowlog.streams.serdes.numbers import json_decoder
 from flowlog.streams.serdes.packed import packer, unpacker
-from flowlog.streams.serdes.probe import key_type_of, picked_type
+from flowlog.streams.serdes.probe import picked_type
 from flowlog.streams.serdes.resolve import serde_for, without_none
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import (
@@ -695,9 +696,7 @@ class _Generator:
             reader, code = attrgetter(of), f"v.{of}"
         else:
             raise ConfigError(f"{column}: {of!r} is not a field's name")
-        kind = annotations_of(reader).get("return", UNSET)
-        if kind is UNSET:
-            kind = key_type_of(reader, self._value_type)
+        kind = column_type(reader, self._value_type)
         if isinstance(of, str) and (kind is UNSET or is_generic(kind)):
             self._generic_fields.add(of)
             kind = field_annotations(self._value_type).get(of, kind)

@@ -23,6 +23,7 @@ from flowlog.streams.serdes.formats.link import RegistryLink
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rewriter_of, rows_of
 from flowlog.streams.topology.compile import compile_topology
 from flowlog.streams.topology.graph.connectors import DeclaredConnector
+from flowlog.streams.topology.graph.function_checks import require_result_class
 from flowlog.streams.topology.graph.indexes import TableIndex
 from flowlog.streams.topology.graph.names import application_id, checked_name, name_and_version
 from flowlog.streams.topology.graph.nodes import (
@@ -550,6 +551,7 @@ class AppCore:
         if isinstance(known, Topic):
             return known
         if node.value_serde is None:
+            require_result_class(node)
             raise TopologyError(
                 f"the type of what {node.name} writes to topic {topic!r} is not known",
                 code="TYPE_UNKNOWN",

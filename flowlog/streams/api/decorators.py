@@ -24,12 +24,19 @@ from typing import (
 )
 
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import require_resolved
 from flowlog.streams.aggregates.aggregation import Aggregation, Column, aggregation_of
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.call_options import CallOptions
 from flowlog.streams.functions.context import Batch, Ctx
-from flowlog.streams.functions.signatures import Form, Function, caller_locals, read_function
+from flowlog.streams.functions.signatures import (
+    Form,
+    Function,
+    caller_locals,
+    checked,
+    read_function,
+)
 from flowlog.streams.on_error import STOP, OnError
 from flowlog.streams.operators.steps.state_maps import ENTRY_KEYS
 from flowlog.streams.records import UNSET, Rec, Tombstone
@@ -45,6 +52,7 @@ from flowlog.streams.topology.graph.function_checks import (
     check_returns,
     fits,
     given_by,
+    require_result_class,
 )
 from flowlog.streams.topology.graph.names import checked_name, step_name
 from flowlog.streams.topology.graph.nodes import (
@@ -157,8 +165,12 @@ class StreamDecorator(Generic[K, V]):
         self._check_batch(read)
         name = checked_name(self._name or step_name(function), "step")
         parent = self._app._input(self._sources, read.first_type)
-        check_arguments(read, [given_by(parent)], injectable=STEP_INJECTABLE)
-        check_returns(read, wants_result=self._to is not None)
+
+        def check(read: Function) -> None:
+            check_arguments(read, [given_by(parent)], injectable=STEP_INJECTABLE)
+            check_returns(read, wants_result=self._to is not None)
+
+        read = checked(read, check)
         self._check_async(read)
         node = self._step(name, read, parent)
         if self._ttl is not None:
@@ -325,9 +337,10 @@ def result_serde(read: Function) -> Serde[Any] | None:
     if read.result_type is UNSET:
         return None
     try:
-        return serde_for(read.result_type)
+        serde = serde_for(read.result_type)
     except ConfigError:
         return None
+    return replace(serde, is_unchecked=True) if read.may_be_ignored else serde
 
 
 @dataclass(frozen=True, slots=True)
@@ -533,6 +546,7 @@ def serde_of_row(row: Callable[..., Any], given: list[Given], example: str) -> S
     """
     read = read_function(row)
     check_arguments(read, given, injectable=())
+    require_resolved(read.result_type)
     serde = result_serde(read)
     if serde is None or read.form is not Form.PLAIN or read.key_type is not UNSET:
         raise ConfigError(
@@ -545,6 +559,7 @@ def serde_of_row(row: Callable[..., Any], given: list[Given], example: str) -> S
 def known_value_serde(node: Node) -> Serde[Any]:
     """The serde of a step's results, for a step that stores them."""
     if node.value_serde is None:
+        require_result_class(node)
         raise TopologyError(
             f"the output type of {node.name} is not known",
             code="TYPE_UNKNOWN",

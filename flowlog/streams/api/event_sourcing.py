@@ -10,6 +10,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import Unresolved, require_resolved
 from flowlog.streams.connection.attached import find_connection
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
@@ -398,6 +399,7 @@ def _annotated_classes(read: Function, at: int, what: str) -> list[type]:
             code="TYPE_UNKNOWN",
             hint=f"annotate its parameter with the class of the {what}",
         )
+    require_resolved(annotation)
     return list(typing.get_args(annotation)) or [annotation]
 
 
@@ -406,6 +408,8 @@ def _classes_in(annotation: Any) -> Iterator[type]:
     if arguments := typing.get_args(annotation):
         for argument in arguments:
             yield from _classes_in(argument)
+        return
+    if isinstance(annotation, Unresolved):
         return
     is_own = isinstance(annotation, type) and annotation.__module__ not in ("builtins", "typing")
     if is_own and not annotation.__subclasses__():  # A base class stands for its subclasses.

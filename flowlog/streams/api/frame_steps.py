@@ -8,13 +8,13 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import function_hints, is_for_type_checkers
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.context import ResourceParameter
 from flowlog.streams.functions.signatures import Form, Function, annotations_of, parameters_of
@@ -65,7 +65,7 @@ def takes_frame(function: Callable[..., Any], names: Mapping[str, Any]) -> bool:
     """Whether its first parameter is annotated as a frame. Raises ConfigError for another kind."""
     parameters = parameters_of(function, annotations_of(function, names))
     first = _class_name(parameters[0].type if parameters else None)
-    if first in _OTHER_FRAMES:
+    if first in _OTHER_FRAMES and not is_for_type_checkers(function, names):
         raise ConfigError(
             f"a step cannot take a {'.'.join(first)}",
             hint="take a polars.DataFrame or a pyarrow.Table, and convert it in the function",
@@ -134,10 +134,7 @@ def _check_function(read: Function, *, wants_result: bool) -> None:
 def _notes_of(read: Function, names: Mapping[str, Any]) -> tuple[_Notes, _Notes]:
     """The notes of the first parameter, and of the result."""
     assert read.parameters, "it takes a frame"
-    hints: Mapping[str, Any] = {}
-    with suppress(NameError):  # From Python 3.14 the other annotations may be undefined.
-        function = inspect.unwrap(read.call)
-        hints = typing.get_type_hints(function, localns=dict(names), include_extras=True)
+    hints = function_hints(inspect.unwrap(read.call), names, include_extras=True)
     given = _notes(hints.get(read.parameters[0].name))
     wanted = [name for name in given.columns if name not in ("_key", "_timestamp")]
     if unknown := [name for name in wanted if name not in _EXTRAS]:

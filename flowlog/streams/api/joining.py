@@ -11,20 +11,21 @@ from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import require_resolved
 from flowlog.streams.durations import Duration, to_ms, to_text
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.context import Ctx
+from flowlog.streams.functions.result_types import selected_key_type
 from flowlog.streams.functions.signatures import (
     Form,
     Function,
-    annotations_of,
     caller_locals,
+    checked,
     read_function,
 )
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.joins.foreign_key_join import ANSWER, SUBSCRIPTION
 from flowlog.streams.records import UNSET, Rec, Tombstone
-from flowlog.streams.serdes.probe import key_type_of
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict, type_name
@@ -293,7 +294,10 @@ class JoinDecorator(Generic[K, A, B]):
             left = self._under_right_keys(name, right)
             _check_keys(left, right)
         is_lookup = is_global or (self._options.within is None and self._options.history is None)
-        _check_function(read, left, right, self._options, has_context=is_lookup)
+        read = checked(
+            read,
+            lambda read: _check_function(read, left, right, self._options, has_context=is_lookup),
+        )
         node: MapNode | StreamJoinNode
         if is_lookup:
             node = self._look_up(name, read, left, right)
@@ -307,9 +311,7 @@ class JoinDecorator(Generic[K, A, B]):
         if options.on is None:
             return left
         key_of, serde = function_of(options.on, left.value_serde), left.value_serde
-        key_type = annotations_of(key_of).get("return", UNSET)
-        if key_type is UNSET and serde is not None:
-            key_type = key_type_of(key_of, serde.type)
+        key_type = selected_key_type(key_of, serde)
         if key_type in (UNSET, Any):
             key_type = right.key_serde or STR
         if options.how != "inner":
@@ -417,6 +419,7 @@ class TableJoinDecorator(Generic[K, A, B]):
         _check_function(read, left, right, self._options, has_context=False)
         serde = result_serde(read)
         if serde is None:
+            require_resolved(read.result_type)
             raise TopologyError(
                 f"the return type of {name} is not known",
                 code="TYPE_UNKNOWN",

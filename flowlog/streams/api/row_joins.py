@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Annotated, Any, Generic, ParamSpec, TypeVar
 
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import require_resolved
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.signatures import Form, Function, caller_locals, read_function
 from flowlog.streams.operators.changing_rows.row_changes import joined_identities
@@ -126,6 +127,7 @@ class RowJoinDecorator(Generic[K, P]):
         check_arguments(read, given.get(self._how, [left]), injectable=())
         check_returns(read, wants_result=True)
         if (serde := result_serde(read)) is None:
+            require_resolved(read.result_type)
             raise TopologyError(
                 f"the return type of {name} is not known",
                 code="TYPE_UNKNOWN",

@@ -25,6 +25,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration
 from flowlog.streams.functions.signatures import (
     caller_locals,
+    checked,
     read_function,
 )
 from flowlog.streams.serdes.serde import STR, Serde
@@ -536,7 +537,7 @@ class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
 
         def add(function: F) -> F:
             handler = read_function(function, caller_locals(1))
-            add_timer(self._node, name, handler, wall_clock=wall_clock)
+            checked(handler, lambda read: add_timer(self._node, name, read, wall_clock=wall_clock))
             self._app._changed()
             return function
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -14,11 +15,14 @@ from typing import (
 )
 
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import require_resolved
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.functions.result_types import mapped_serde, selected_key_type
 from flowlog.streams.functions.signatures import (
     Form,
     Function,
     annotations_of,
+    checked,
     read_function,
     signature_of,
 )
@@ -55,6 +59,8 @@ from flowlog.streams.windows.kinds import WindowKind
 
 from .selectors import Selector, function_of, name_by
 
+log = logging.getLogger(__name__)
+
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 
@@ -67,14 +73,21 @@ def read_mapper(
     Raises:
         ConfigError: it is not a plain function of one value.
     """
-    read = read_function(function)
-    if read.form is not Form.PLAIN:
-        raise ConfigError(
-            "map takes a plain function", hint="use @app.stream for other kinds of function"
-        )
-    check_arguments(read, [given_by(parent)])
-    check_returns(read, wants_result=True)
+
+    def check(read: Function) -> None:
+        if read.form is not Form.PLAIN:
+            raise ConfigError(
+                "map takes a plain function", hint="use @app.stream for other kinds of function"
+            )
+        check_arguments(read, [given_by(parent)])
+        check_returns(read, wants_result=True)
+
+    read = checked(read_function(function), check)
     result = read.result_type if value_type is None else value_type
+    if value_type is None and read.may_be_ignored:
+        if serde := mapped_serde(read, parent.value_serde):
+            return read, serde
+        result = UNSET
     if result is UNSET and parent.value_serde is not None:
         result = key_type_of(function, parent.value_serde.type)
         if result is Any and (picked := picked_type(function, parent.value_serde.row_type)):
@@ -234,14 +247,18 @@ def _check_value(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
 
     A dictionary and a class with fields are the same JSON: either may stand for the other.
     """
-    source, given = given_by(parent)
-    wanted = topic.value_serde.type
-    if not fits(given, wanted) and dict not in (class_of(given), class_of(wanted)):
-        raise TopologyError(
-            f"{source} gives {type_name(given)}, topic {topic.name} wants {type_name(wanted)}",
-            code="TYPE_MISMATCH",
-            hint=f"declare the topic with value={type_name(given)}, or map() to its type",
-        )
+    if (serde := parent.given_serde) is None:
+        return
+    given, wanted = serde.type, topic.value_serde.type
+    if fits(given, wanted) or dict in (class_of(given), class_of(wanted)):
+        return
+    problem = (
+        f"{parent.name} gives {type_name(given)}, topic {topic.name} wants {type_name(wanted)}"
+    )
+    hint = f"declare the topic with value={type_name(given)}, or map() to its type"
+    if not serde.is_unchecked:
+        raise TopologyError(problem, code="TYPE_MISMATCH", hint=hint)
+    log.warning("%s: %s", problem, hint)
 
 
 def add_key(
@@ -291,10 +308,9 @@ def _add_keying(
 def _key_serde(parent: Node, key_of: Callable[[Any], Any], name: str, key_type: Any) -> Serde[Any]:
     _check_takes_one_value(key_of)
     if key_type is None:
-        key_type = annotations_of(key_of).get("return", UNSET)
-    if key_type is UNSET and parent.value_serde is not None:
-        key_type = key_type_of(key_of, parent.value_serde.type)
+        key_type = selected_key_type(key_of, parent.value_serde)
     if key_type is UNSET:
+        require_resolved(annotations_of(key_of).get("return"))
         raise TopologyError(
             f"cannot infer the type of the keys that {name} makes",
             code="TYPE_UNKNOWN",

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar, ov
 from msgspec.structs import replace
 
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import require_resolved
 from flowlog.streams.durations import Duration
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.signatures import caller_locals, read_function
@@ -189,6 +190,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
                 hint="use @app.stream(table) for a stream of its changes",
             )
         if serde is None:
+            require_resolved(read.result_type)
             raise TopologyError(
                 f"the return type of {name} is not known",
                 code="TYPE_UNKNOWN",

@@ -15,6 +15,7 @@ from typing import Any, Final, get_args, get_origin
 import msgspec
 
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import import_field_types, require_resolved
 from flowlog.streams.functions.signatures import annotations_of, signature_of
 from flowlog.streams.records import Rec
 
@@ -43,7 +44,10 @@ class FunctionSource:
                 f"source {name} must take a position, and yield values with positions",
                 hint=_EXAMPLE,
             )
-        pair = next(iter(get_args(annotations_of(function, locals_).get("return"))), None)
+        result = annotations_of(function, locals_).get("return")
+        require_resolved(result)
+        import_field_types(result)
+        pair = next(iter(get_args(result)), None)
         if get_origin(pair) is not tuple or len(get_args(pair)) != 2:
             raise ConfigError(f"the type of what source {name} yields is not known", hint=_EXAMPLE)
         value, self._position_type = get_args(pair)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import dis
-import functools
 import inspect
+import logging
 import sys
 import types
 import typing
@@ -22,12 +22,16 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any, Final
 
-from flowlog.errors import ConfigError
+from flowlog.errors import ConfigError, FlowlogError
+from flowlog.schema.type_hints import Unresolved, function_hints, is_for_type_checkers, type_hints
+from flowlog.streams.errors import TopologyError
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import without_none
 from flowlog.streams.serdes.serde import serdes_in
 
 from .context import Batch, Ctx, ResourceParameter, State, StateMap
+
+log = logging.getLogger(__name__)
 
 _ITERABLES: Final = (Iterator, Iterable, Generator)
 _INJECTED: Final = (Ctx, State, StateMap, ResourceParameter)
@@ -84,6 +88,8 @@ class Function:
     result_type: of one value, without None and Tombstone; UNSET without an annotation.
     key_type: of the keys it sets by `fl.Rec[K, V]`; UNSET if it sets none.
     returns_nothing: it has no `return` with a value, and does not say that this is meant.
+    may_be_ignored: its annotations need names that only type checkers import. Releases up to 0.5.0
+        read none of them, so they must not be the reason for a refusal, or for other stored bytes.
     """
 
     call: Callable[..., Any]
@@ -93,6 +99,7 @@ class Function:
     key_type: Any
     returns_nothing: bool
     takes_context: bool
+    may_be_ignored: bool = False
 
     @property
     def name(self) -> str:
@@ -154,7 +161,21 @@ def read_function(
     Raises:
         ConfigError: this form of function cannot be a step.
     """
-    hints = annotations_of(function, locals_)
+    may_be_ignored = is_for_type_checkers(function, locals_)
+    try:
+        read = _with_hints(function, annotations_of(function, locals_), is_batch=is_batch)
+    except ConfigError as error:
+        if not may_be_ignored:
+            raise
+        read = _with_hints(function, {})
+        _warn_of_ignoring(read, error)
+        return read
+    return replace(read, may_be_ignored=may_be_ignored)
+
+
+def _with_hints(
+    function: Callable[..., Any], hints: Mapping[str, Any], *, is_batch: bool = False
+) -> Function:
     result = hints.get("return", UNSET)
     form = _form_of(function, result)
     parameters = parameters_of(function, hints)
@@ -184,52 +205,49 @@ def read_function(
 def annotations_of(
     function: Callable[..., Any], locals_: Mapping[str, Any] | None = None
 ) -> dict[str, Any]:
-    """The annotations as types; none where a name in them cannot be found.
+    """The annotations as types. A part that cannot be resolved is an `Unresolved`.
 
     Only one that names a serde keeps its `Annotated`.
     """
-    try:
-        read = functools.partial(
-            typing.get_type_hints, _without_undefined(function), localns=dict(locals_ or {})
-        )
-        hints = read()
-        for name, hint in read(include_extras=True).items():
-            if any(serdes_in(hint)):
-                hints[name] = hint
-    except (NameError, TypeError, AttributeError):
-        return {}
+    if isinstance(function, type):
+        try:
+            return type_hints(function)
+        except (NameError, TypeError, AttributeError):
+            return {}
+    hints = function_hints(function, locals_)
+    for name, hint in function_hints(function, locals_, include_extras=True).items():
+        if any(serdes_in(hint)):
+            hints[name] = hint
     return hints
 
 
-def _without_undefined(function: Callable[..., Any]) -> Callable[..., Any]:
-    """The function, or a stand-in that has only its defined annotations.
+def checked(read: Function, check: Callable[[Function], object]) -> Function:
+    """The function, once it has passed a check.
 
-    From Python 3.14 one undefined name would hide the other annotations too.
+    If it passes only without annotations that `may_be_ignored`, they are ignored with a warning.
     """
-    if (defined := defined_annotations(function)) is None:
-        return function
-    stand_in = functools.wraps(function, assigned=())(lambda: None)
-    stand_in.__annotations__ = defined
-    return stand_in
-
-
-def defined_annotations(function: Callable[..., Any]) -> dict[str, Any] | None:
-    """If some annotations fail for a name that is not defined, the others; else None."""
     try:
-        getattr(function, "__annotations__", None)
-    except NameError:
-        signature = signature_of(function)
-        by_name = {name: parameter.annotation for name, parameter in signature.parameters.items()}
-        by_name["return"] = signature.return_annotation
-        return {name: annotation for name, annotation in by_name.items() if _is_defined(annotation)}
-    return None
+        check(read)
+    except (ConfigError, TopologyError) as error:
+        if not read.may_be_ignored:
+            raise
+        plain = _with_hints(read.call, {})
+        try:
+            check(plain)
+        except (ConfigError, TopologyError):
+            raise error from None
+        _warn_of_ignoring(plain, error)
+        return plain
+    return read
 
 
-def _is_defined(annotation: Any) -> bool:
-    if annotation is inspect.Signature.empty or isinstance(annotation, typing.ForwardRef):
-        return False
-    parts = annotation if isinstance(annotation, list) else typing.get_args(annotation)
-    return all(map(_is_defined, parts))
+def _warn_of_ignoring(read: Function, error: FlowlogError) -> None:
+    log.warning(
+        "the annotations of %s are ignored, so it gets no deletes and a list is one result: %s%s",
+        read.name,
+        error.args[0],
+        f" ({error.hint})" if error.hint else "",
+    )
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
@@ -317,7 +335,7 @@ def _of_one_record(
     function: Callable[..., Any], parameters: tuple[Parameter, ...] | None
 ) -> tuple[Parameter, ...] | None:
     """Give the first parameter, an `fl.Batch[V]`, the type V."""
-    if not parameters or parameters[0].type in (UNSET, Any):
+    if not parameters or _says_nothing(parameters[0].type):
         return parameters
     first = parameters[0]
     if first.origin is not Batch:
@@ -330,7 +348,7 @@ def _of_one_record(
 
 def _batch_item(function: Callable[..., Any], result: Any) -> Any:
     """The R of a batch step's `list[R]`."""
-    if result in (UNSET, Any, type(None)):
+    if result is type(None) or _says_nothing(result):
         return result
     results = without_none(result)
     if _origin(results) not in (list, Sequence, Batch, *_ITERABLES):
@@ -339,6 +357,10 @@ def _batch_item(function: Callable[..., Any], result: Any) -> Any:
             hint="-> list[R], with one result for each record",
         )
     return (*typing.get_args(results), UNSET)[0]
+
+
+def _says_nothing(annotation: Any) -> bool:
+    return annotation in (UNSET, Any) or isinstance(without_none(annotation), Unresolved)
 
 
 def _without_markers(result: Any) -> Any:

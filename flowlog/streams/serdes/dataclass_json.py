@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from flowlog.records.native import codec
+from flowlog.schema.type_hints import type_hints
 
 from .exact import atoms_of, proof_for
 from .serde import noted_serde
@@ -142,7 +143,7 @@ def _describe(kind: Any, converter_of: Callable[[Any], Any], *, only_fields: boo
     dataclass: Any = next(filter(dataclasses.is_dataclass, members), None)
     if dataclass is None:
         return _Part("", traits, converter_of(kind))
-    hints = typing.get_type_hints(dataclass, include_extras=True)
+    hints = type_hints(dataclass, include_extras=True)
     fields = tuple(
         _as_field(
             _describe(hints[field.name], converter_of, only_fields=only_fields), dataclass, field
@@ -182,7 +183,7 @@ def _is_plain_class(kind: Any, *around: Any) -> bool:
     if any(hook in vars(base) for base in kind.__mro__[:-1] for hook in _HOOKS):
         return False
     try:
-        hints = typing.get_type_hints(kind, include_extras=True)
+        hints = type_hints(kind, include_extras=True)
     except NameError:
         return False
     names = [field.name for field in dataclasses.fields(kind)]

@@ -23,6 +23,8 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
 
+from flowlog.schema.type_hints import type_hints
+
 from .arrays import is_array_class
 from .further_classes import COLLECTIONS, default_factory_of, plain_type_of
 from .serde import noted_serde
@@ -231,7 +233,7 @@ def _field_types(kind: Any) -> dict[str, Any] | None:
         return {field.name: field.type for field in msgspec.structs.fields(kind)}
     if not dataclasses.is_dataclass(kind) or hasattr(kind, "__pydantic_validator__"):
         return None
-    hints = typing.get_type_hints(kind, include_extras=True)
+    hints = type_hints(kind, include_extras=True)
     return {field.name: hints[field.name] for field in dataclasses.fields(kind)}
 
 

@@ -13,6 +13,7 @@ from datetime import UTC, date, datetime
 from typing import Any, Final
 
 from flowlog.schema.annotations import describe
+from flowlog.schema.type_hints import type_hints, unresolved_in
 from flowlog.streams.records import UNSET
 
 _SAMPLES: Final[dict[Any, Any]] = {
@@ -97,6 +98,7 @@ def _field_type(value_type: Any, name: str) -> Any:
 
 def _hints(described: Any) -> dict[str, Any]:
     try:
-        return typing.get_type_hints(described)
+        hints = type_hints(described)
     except (NameError, TypeError):
         return {}
+    return {name: hint for name, hint in hints.items() if not unresolved_in(hint)}

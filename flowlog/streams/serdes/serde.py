@@ -63,6 +63,8 @@ class Serde(Generic[T]):
     """What `round_trip` gives for it, if it consists of other serdes that are checked one by one."""
     has_padding: bool = False
     """Whether its JSON may be followed by white space that is only for the app; see `shapes`."""
+    is_unchecked: bool = False
+    """Whether later steps need not declare a type that fits; see `Function.may_be_ignored`."""
 
     def data_type(self) -> DataType:
         """All that is declared about the values."""

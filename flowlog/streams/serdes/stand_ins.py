@@ -10,9 +10,11 @@ import dataclasses
 from collections.abc import Set
 from functools import partial
 from types import NoneType, UnionType
-from typing import Any, ClassVar, Final, get_args, get_type_hints
+from typing import Any, ClassVar, Final, get_args
 
 import msgspec
+
+from flowlog.schema.type_hints import type_hints
 
 from .dataclass_json import Decode, fast_decoder, is_native
 from .serde import Serde
@@ -64,7 +66,7 @@ def are_immutable(serde: Serde[Any], used: Set[str] | None) -> bool:
     """Whether a function that reads only the `used` fields cannot change a value. None means all."""
     if used is None or not is_native(serde.decode):
         return serde.is_immutable
-    hints = get_type_hints(serde.type)
+    hints = type_hints(serde.type)
     kinds = [hints.get(name) for name in used]  # A property has none, and may do anything.
     members = (
         member

@@ -15,12 +15,14 @@ import types
 import typing
 import uuid
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from decimal import Decimal
 from functools import cache, partial
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
 from flowlog.schema.class_fields import writes_aliases
+from flowlog.schema.type_hints import import_field_types, import_hint, require_resolved, type_hints
 
 from .serde import Serde, own_serde_hint
 
@@ -37,6 +39,8 @@ def json_serde(value_type: Any) -> Serde[Any]:
     Raises:
         ConfigError: neither msgspec nor the type itself knows how to write and read it.
     """
+    require_resolved(value_type)
+    import_field_types(value_type)
     if models := models_in(value_type):
         return _pydantic(value_type, models)
     import msgspec
@@ -64,6 +68,8 @@ def json_serde(value_type: Any) -> Serde[Any]:
         )
         if typing.get_origin(value_type) in (typing.Union, types.UnionType):
             hint = "each type needs a tag: class Paid(msgspec.Struct, tag=True), ..."
+        if isinstance(error, NameError):
+            hint = import_hint(error.name or "that class")
         raise ConfigError(
             f"{type_name(value_type)} cannot be written as JSON: {error}", hint=hint
         ) from None
@@ -264,15 +270,17 @@ def field_types(value_type: Any) -> dict[str, Any]:
 
     if not isinstance(value_type, type):
         return {}
+    import_field_types(value_type)
     if hasattr(value_type, "model_fields"):
         return {
             field.serialization_alias or name: field.annotation
             for name, field in value_type.model_fields.items()
         }
     if issubclass(value_type, msgspec.Struct):
-        return {field.encode_name: field.type for field in msgspec.structs.fields(value_type)}
+        with suppress(NameError):  # `json_serde` reports it.
+            return {field.encode_name: field.type for field in msgspec.structs.fields(value_type)}
     try:
-        hints = typing.get_type_hints(value_type)
+        hints = type_hints(value_type)
     except NameError:  # A class that a pydantic model resolves in its own way.
         return {}
     return {

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import typing
 from collections.abc import Callable, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -13,6 +12,7 @@ from uuid import UUID
 import msgspec
 
 from flowlog.schema.annotations import describe
+from flowlog.schema.type_hints import import_hint, type_hints, unresolved_in
 from flowlog.streams.functions.signatures import signature_of
 
 from .casts import implicit, is_text_literal, widens
@@ -58,7 +58,7 @@ def _hints(name: str, function: Callable[..., Any], count: int) -> list[Any]:
     try:
         signature = signature_of(function)
         signature.bind(*range(count))
-        hints = typing.get_type_hints(function, include_extras=True)
+        hints = type_hints(function, include_extras=True)
     except (NameError, TypeError, ValueError) as error:
         raise UnsupportedSqlError(f"cannot call {name}: {error}", hint=_ANNOTATE) from None
     names = [
@@ -68,7 +68,13 @@ def _hints(name: str, function: Callable[..., Any], count: int) -> list[Any]:
     ][:count]
     if len(names) < count or not hints.keys() >= {*names, "return"}:
         raise UnsupportedSqlError(f"{name} does not declare its types", hint=_ANNOTATE)
-    return [hints[annotated] for annotated in (*names, "return")]
+    needed = [hints[annotated] for annotated in (*names, "return")]
+    if missing := next(filter(None, map(unresolved_in, needed)), None):
+        raise UnsupportedSqlError(
+            f"cannot call {name}: it needs the class {missing!r}, and {missing.reason}",
+            hint=import_hint(repr(missing)),
+        )
+    return needed
 
 
 def _argument(name: str, expr: Expr, wanted: SqlType) -> Expr:

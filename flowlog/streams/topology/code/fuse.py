@@ -45,6 +45,7 @@ from flowlog.streams.topology.analysis.deletes import (
 )
 from flowlog.streams.topology.analysis.rekeying import grace_behind_ms
 from flowlog.streams.topology.analysis.used_fields import Repartitions, used_fields
+from flowlog.streams.topology.graph.function_checks import require_result_class
 from flowlog.streams.topology.graph.nodes import (
     AsOfJoinNode,
     FilterNode,
@@ -895,6 +896,7 @@ def _only_counts(node: Node) -> bool:
 
 def _known(serde: Serde[Any] | None, node: Node) -> Serde[Any]:
     if serde is None:
+        require_result_class(node)
         raise TopologyError(
             f"the type of {node.name} is not known",
             code="TYPE_UNKNOWN",

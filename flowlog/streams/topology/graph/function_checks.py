@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import Unresolved, require_resolved
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.context import Ctx, ResourceParameter, State, StateMap
 from flowlog.streams.functions.signatures import Function, Parameter
@@ -40,7 +41,7 @@ STEP_INJECTABLE: Final = (Ctx, State, StateMap, ResourceParameter)
 def given_by(node: Node) -> Given:
     """The source and type of the values that a step passes to the next function."""
     serde = node.given_serde
-    return node.name, UNSET if serde is None else serde.type
+    return node.name, UNSET if serde is None or serde.is_unchecked else serde.type
 
 
 def or_none(given: Given) -> Given:
@@ -70,6 +71,8 @@ def fits(given: Any, wanted: Any) -> bool:
 
 def class_of(value_type: Any) -> type | None:
     """The class of the values of a type; None if it has none that is known at run time."""
+    if isinstance(value_type, Unresolved):
+        return None
     if hasattr(value_type, "__supertype__"):  # typing.NewType
         return class_of(value_type.__supertype__)
     if typing.get_origin(value_type) is typing.Annotated:
@@ -166,6 +169,17 @@ def check_returns(function: Function, *, wants_result: bool) -> None:
         raise ConfigError(f"{function.name} returns nothing", hint="it has no return with a value")
     if wants_result and function.result_type is type(None):
         raise ConfigError(f"{function.name} returns nothing: it is annotated with -> None")
+
+
+def require_result_class(node: Node) -> None:
+    """Raises ConfigError if a step's results have no serde because their class cannot be resolved."""
+    function = node.code.function
+    if isinstance(function, Function):
+        require_resolved(function.result_type)
+    else:
+        for parent in node.parents:
+            if parent.value_serde is None:
+                require_result_class(parent)
 
 
 def shown(value_type: Any) -> str:

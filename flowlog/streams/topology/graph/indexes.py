@@ -6,18 +6,21 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
-from typing import Any, get_type_hints
+from typing import Any, Final
 
 import msgspec
 
 from flowlog.errors import ConfigError
 from flowlog.schema.annotations import describe, is_message
 from flowlog.schema.model import ANY_JSON, SCALAR_CLASSES, DataType, union_of
+from flowlog.schema.type_hints import is_for_type_checkers, type_hints
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import is_dict
 
 IndexedBy = str | Callable[[Any], Any]
 """A field, a path such as "address.city", or a function of the row. "" is the row itself."""
+
+_ORDERED: Final = (*SCALAR_CLASSES, "json", "null")
 
 
 @dataclass(frozen=True)
@@ -104,7 +107,7 @@ def index_part(table: str, row: DataType, by: IndexedBy) -> IndexPart:
         raise ConfigError(f"{by!r} is neither the name of a field nor a function")
     types = value_type.items if value_type.kind == "tuple" and callable(by) else (value_type,)
     for member in (member for data_type in types for member in members_of(data_type)):
-        if member.kind not in (*SCALAR_CLASSES, "json", "null"):
+        if member.kind not in _ORDERED:
             what = getattr(by, "__name__", by) or "a row"
             raise ConfigError(
                 f"{what} of table {table} is a {member.kind}, which cannot be indexed",
@@ -120,9 +123,11 @@ def members_of(data_type: DataType) -> tuple[DataType, ...]:
 
 def _result_type(function: Callable[[Any], Any]) -> DataType:
     try:
-        return describe(get_type_hints(function)["return"])
+        result = describe(type_hints(function)["return"])
     except (KeyError, NameError, TypeError):
         return ANY_JSON
+    has_order = all(part.kind in (*_ORDERED, "tuple", "union") for part in result.walk())
+    return result if has_order or not is_for_type_checkers(function) else ANY_JSON
 
 
 def _field_reader(table: str, row: DataType, path: str) -> tuple[Callable[[Any], Any], DataType]:

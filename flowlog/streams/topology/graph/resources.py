@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import Unresolved
 from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
 from flowlog.streams.functions.signatures import Parameter, annotations_of, parameters_of
 from flowlog.streams.records import UNSET
@@ -126,6 +127,8 @@ def _fits(given: Any, wanted: Any) -> bool:
     """
     if wanted is Any or given == wanted:
         return True
+    if isinstance(given, Unresolved) or isinstance(wanted, Unresolved):
+        return shown(given).rpartition(".")[2] == shown(wanted).rpartition(".")[2]
     given_class = class_of(given)
     if given_class is None or not isinstance(wanted, type):
         return False

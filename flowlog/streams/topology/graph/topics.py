@@ -14,6 +14,7 @@ from operator import attrgetter, floordiv, sub
 from typing import Any, Final, Generic, TypeVar
 
 from flowlog.errors import ConfigError
+from flowlog.schema.type_hints import type_hints
 from flowlog.streams.functions.signatures import signature_of
 from flowlog.streams.records import event_time_ms_of, utc_time_ms_of
 from flowlog.streams.serdes.serde import STR, Serde
@@ -224,7 +225,7 @@ def _time_of_entry(name: str, value: Any, to_ms: TimestampOf = event_time_ms_of)
 
 def _field_reader(field: str, value_type: Any) -> TimestampOf:
     try:
-        hints = typing.get_type_hints(value_type)
+        hints = type_hints(value_type)
     except (NameError, TypeError):
         hints = {}
     if hints and field not in hints and not hasattr(value_type, field):

@@ -6,6 +6,7 @@ from typing import Any
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.serdes.round_trip import with_round_trips
+from flowlog.streams.topology.graph.function_checks import require_result_class
 from flowlog.streams.topology.graph.names import repartition_topic
 from flowlog.streams.topology.graph.nodes import (
     Node,
@@ -30,6 +31,7 @@ def add_repartitions(app: Compilation) -> None:
 def repartition_of(app: str, node: Node) -> Topic[Any, Any]:
     """The repartition topic that a step writes."""
     if node.key_serde is None or node.value_serde is None:
+        require_result_class(node)
         raise TopologyError(
             f"the output types of {node.name} are not known",
             code="TYPE_UNKNOWN",
