@@ -1,13 +1,21 @@
-"""Free loopback ports, for servers whose address must be known before they start."""
+"""Free loopback ports, for servers whose address must be known before they start.
+
+It also tells whether a port is taken, where `bind` does not.
+"""
 
 from __future__ import annotations
 
+import errno
+import os
 import socket
+import sys
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final
+from typing import Any, Final
 
 LOOPBACK: Final = "127.0.0.1"
+BINDS_BESIDE_LISTENERS: Final = sys.platform != "linux"
+_PROBE_TIMEOUT_S: Final = 0.5
 
 
 def free_port(preferred: int = 0) -> int:
@@ -48,11 +56,30 @@ def _reserve(port: int) -> int:
     For about a minute the kernel then picks it neither for an outgoing connection nor for port 0.
     A server that sets SO_REUSEADDR can still listen on it.
     """
+    refuse_taken(socket.AF_INET, (LOOPBACK, port))
     with socket.create_server((LOOPBACK, port)) as listener:
         port = int(listener.getsockname()[1])
         with socket.create_connection((LOOPBACK, port)):
             listener.accept()[0].close()  # The side that closes first goes into TIME_WAIT.
     return port
+
+
+def refuse_taken(family: int, address: tuple[Any, ...]) -> None:
+    """Raise EADDRINUSE if a server accepts connections at an address. Call it before `bind`.
+
+    With SO_REUSEADDR, macOS and the BSDs refuse only a second socket with the very same address. So a
+    server on 127.0.0.1 would take the local clients of one that listens on all addresses. Without
+    that option, the connections in TIME_WAIT would prevent a restart.
+    """
+    host, port, *rest = address
+    if not (BINDS_BESIDE_LISTENERS and port):
+        return
+    if host in ("", "0.0.0.0", "::"):
+        host = "::1" if family == socket.AF_INET6 else LOOPBACK
+    with socket.socket(family) as probe:
+        probe.settimeout(_PROBE_TIMEOUT_S)
+        if probe.connect_ex((host, port, *rest)) == 0:
+            raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
 
 
 def is_loopback(host: str) -> bool:

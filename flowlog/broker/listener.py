@@ -15,6 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
+from flowlog.base.ports import refuse_taken
 from flowlog.broker.connection_quota import ConnectionQuota
 from flowlog.broker.storage.files.file_system import NO_DESCRIPTORS
 
@@ -200,6 +201,7 @@ def _bound(family: int, address: tuple[object, ...]) -> socket.socket:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        refuse_taken(family, address)
         sock.bind(address)
     except OSError:
         sock.close()

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from flowlog.base.ports import free_port, is_loopback
+from flowlog.base.ports import free_port, is_loopback, refuse_taken
 from flowlog.config.file import load_config
 from flowlog.config.sections import HTTP_VARIABLES, HttpSettings, http_settings
 from flowlog.errors import ConfigError
@@ -261,6 +261,7 @@ def _listen(host: str, port: int) -> socket.socket:
     listener = socket.socket(_family(host), socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        refuse_taken(listener.family, (host, port))
         listener.bind((host, port))
         listener.listen(socket.SOMAXCONN)
     except BaseException:
