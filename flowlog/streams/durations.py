@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import logging
+import sys
 from datetime import timedelta
+from types import FrameType
+from typing import Final
 
 from flowlog.base.text_values import DURATION_UNITS_MS, parse_duration
 from flowlog.errors import ConfigError
@@ -10,9 +14,16 @@ from flowlog.errors import ConfigError
 Duration = str | int | timedelta
 """`"1m"`, `"90s"`, `"1h30m"`; an int is milliseconds."""
 
+log: Final = logging.getLogger("flowlog.streams")
 
-def to_ms(duration: Duration) -> int:
-    """The duration in milliseconds, not negative.
+_WARNED: Final = set[tuple[str, int]]()
+"""The user's lines whose durations have had their warning."""
+
+
+def to_ms(duration: Duration, *, is_per_record: bool = False) -> int:
+    """The duration in milliseconds, not negative. It warns of a number that seems to mean seconds.
+
+    `is_per_record`: the number may be computed from times, so only a constant is warned of.
 
     Raises:
         ConfigError: it cannot be read, or is negative.
@@ -21,11 +32,44 @@ def to_ms(duration: Duration) -> int:
         duration_ms = round(duration.total_seconds() * 1000)
     elif isinstance(duration, int):
         duration_ms = duration
+        warn_of_seconds(duration, is_per_record=is_per_record)
     else:
         duration_ms = parse_duration(str(duration))
     if duration_ms < 0:
         raise ConfigError(f"duration {duration!r} is negative")
     return duration_ms
+
+
+def warn_of_seconds(number: int, *, is_per_record: bool = False) -> None:
+    """Warn once for the user's line, if a number is more usual as seconds than as milliseconds.
+
+    Such are 5, 60, 300 and 3600, but not 100, 250 or 60_000. It goes to the log, because a Python
+    warning would be an error in many test suites.
+    """
+    size = abs(number)
+    if not (0 < size < 100 or (size % 60 == 0 and size % 500)):
+        return
+    frame: FrameType = sys._getframe()
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith(
+        ("flowlog.", "functools")
+    ):
+        frame = frame.f_back
+    place = frame.f_code.co_filename, frame.f_lineno
+    if place in _WARNED or (is_per_record and not _is_constant(number, frame)):
+        return
+    _WARNED.add(place)
+    log.warning(
+        '%s:%d: the duration %d means %d milliseconds. Write "%ds" for seconds, or "%dms" to keep it',
+        *place,
+        *[number] * 4,
+    )
+
+
+def _is_constant(number: int, frame: FrameType) -> bool:
+    """Whether a function has the number in its code, or reads it from its module."""
+    code = frame.f_code
+    values = (*code.co_consts, *map(frame.f_globals.get, code.co_names))
+    return any(type(value) is int and value == number for value in values)
 
 
 def to_text(duration_ms: int) -> str:

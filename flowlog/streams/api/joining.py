@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 
 from flowlog.errors import ConfigError
 from flowlog.schema.type_hints import require_resolved
-from flowlog.streams.durations import Duration, to_ms, to_text
+from flowlog.streams.durations import Duration, to_ms, to_text, warn_of_seconds
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.context import Ctx
 from flowlog.streams.functions.result_types import selected_key_type
@@ -634,5 +634,7 @@ def _signed_ms(bound: Duration) -> int:
         return -to_ms(bound.strip()[1:])
     if isinstance(bound, str):
         return to_ms(bound.strip().removeprefix("+"))
-    ms = bound if isinstance(bound, int) else round(bound.total_seconds() * 1000)
-    return ms
+    if isinstance(bound, int):
+        warn_of_seconds(bound)
+        return bound
+    return round(bound.total_seconds() * 1000)

@@ -221,11 +221,13 @@ class Ctx:
             raise ValueError(f'timer "{name}" needs either at= or after=')
         timers, key = self._timers_and_key(name)
         now_ms = timers.now_ms(name, self.timestamp)
-        at_ms = now_ms + to_ms(after or 0) if at is None else timestamp_ms_of(at)
+        at_ms = (
+            now_ms + to_ms(after or 0, is_per_record=True) if at is None else timestamp_ms_of(at)
+        )
         is_seconds = at_ms < MODERN_MS and is_in_seconds(at_ms, near_ms=now_ms, within_ms=YEAR_MS)
         if is_seconds or not 0 <= at_ms <= TIMESTAMP_MAX_MS:
             refuse_timestamp(at_ms)
-        timers.set(key, name, at_ms, to_ms(every or 0))
+        timers.set(key, name, at_ms, to_ms(every or 0, is_per_record=True))
 
     def cancel_timer(self, name: str) -> None:
         """Cancel this key's timer of that name, if it is set."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from flowlog.streams.api.ordering import Ordered
+from flowlog.streams.durations import to_text
 from flowlog.views.expressions import (
     Call,
     Expr,
@@ -50,7 +51,7 @@ def _(plan: Over, builder: Builder) -> Rows:
         return _in_one_tuple(plan, builder, Rows(node, "records", inputs, results))
     aggregates = plan_aggregates(calls, source, table="aggregated values")
     if plan.frame.kind == "range":
-        node = ordered.rolling(aggregates.agg, size, None)
+        node = ordered.rolling(aggregates.agg, None if size is None else to_text(size), None)
         bound = f"the rows of the last {duration_text(size or 0)}"
     else:
         node = ordered.rolling(aggregates.agg, None, "all" if size is None else size + 1)
@@ -83,7 +84,7 @@ def _sorted(plan: Over, builder: Builder) -> Rows:
     order = [replace(key, expr=rows.read([key.expr])[0]) for key in plan.order]
     is_settled = len(order) == 1 and plan.order[0].expr.type.is_integer
     ties = None if is_settled else compile_order(order, rows.inputs)
-    options = timing.grace_ms, timing.late, timing.idle_close, ties, None
+    options = to_text(timing.grace_ms), timing.late, timing.idle_close, ties, None
     sorter = Ordered(builder.app, grouped.node, name, *options).in_order()
     grouped.guard(builder, sorter)
     builder.keeps(sorter, f"each record for {duration_text(timing.grace_ms)}", plan)

@@ -9,6 +9,7 @@ from typing import Any
 
 from flowlog.streams.api.decorators import TableOptions, add_aggregation, add_window_rows
 from flowlog.streams.api.stream import Stream
+from flowlog.streams.durations import Duration, to_text
 from flowlog.streams.functions.context import Ctx
 from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET, Rec, Windowed
@@ -149,15 +150,18 @@ def _window_of(plan: Windows) -> WindowKind:
     A closed window that is passed on is not retained, as no query reads it here.
     """
     shape, grace_ms = plan.shape, plan.timing.grace_ms
+    grace = to_text(grace_ms)
     if isinstance(shape, Sessions):
-        return session(shape.gap_ms, grace=grace_ms, retention=shape.gap_ms + grace_ms)
+        kept: Duration = to_text(shape.gap_ms + grace_ms)
+        return session(to_text(shape.gap_ms), grace=grace, retention=kept)
     bucket, size_ms = shape.bucket, _longest_ms(shape)
-    kept = plan.timing.retention if plan.is_open else size_ms + grace_ms
+    size = to_text(size_ms)
+    kept = plan.timing.retention if plan.is_open else to_text(size_ms + grace_ms)
     if bucket.months or bucket.offset_ms:
-        return custom_windows(_bounds(bucket), longest=size_ms, grace=grace_ms, retention=kept)
+        return custom_windows(_bounds(bucket), longest=size, grace=grace, retention=kept)
     if shape.count > 1:
-        return hopping(size_ms, every=bucket.size_ms, grace=grace_ms, retention=kept)
-    return tumbling(size_ms, grace=grace_ms, retention=kept)
+        return hopping(size, every=to_text(bucket.size_ms), grace=grace, retention=kept)
+    return tumbling(size, grace=grace, retention=kept)
 
 
 def _longest_ms(shape: Hops) -> int:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from flowlog.errors import ConfigError
+from flowlog.streams.durations import to_text
 from flowlog.views.expressions import Column, Expr, UnsupportedSqlError
 from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.expressions.tree import Function
@@ -106,7 +107,8 @@ def _timed(plan: Plan, timing: Timing, read: Set[Ref]) -> Plan:
     """Replace the nodes that can go by event time. `read` has the columns that nodes above read."""
     plan = plan.map_inputs(lambda child: _timed(child, timing, read | refs(plan.expressions)))
     if timing.grace is not None:
-        timing = replace(timing, grace=timing.grace_ms + max(map(_lag_ms, plan.inputs), default=0))
+        lag_ms = max(map(_lag_ms, plan.inputs), default=0)
+        timing = replace(timing, grace=to_text(timing.grace_ms + lag_ms))
     if isinstance(plan, Over) and not plan.is_by_time:
         return as_table_over(plan)
     if isinstance(plan, Over | AsOf):
