@@ -288,3 +288,26 @@ def test_without_reloading_it_goes_on_after_the_switch_of_a_rebuild(
             rebuild.kill()
     assert not [line for line in running.seen if "recomput" in line]
     assert running.end(signal.SIGINT) == 0
+
+
+@pytest.mark.thorough
+def test_a_file_in_a_package_is_reloaded_when_any_module_of_it_is_saved(dev, run, tmp_path):
+    def wait_for_greeting(greeting):
+        wait_until(
+            lambda: greeting in run("-b", bootstrap, "consume", "greetings", "-e")[1], greeting
+        )
+
+    shop = tmp_path / "src" / "shop"
+    (shop / "api").mkdir(parents=True)
+    (shop / "__init__.py").touch()
+    (shop / "api" / "__init__.py").touch()
+    (shop / "words.py").write_text("WORD = 'hello'")
+    (shop / "api" / "main.py").write_text("from ..words import WORD" + APP.format(word="{WORD}"))
+    running = dev("src/shop/api/main.py", "--http", "127.0.0.1:0")
+    bootstrap, _data = running.wait_started()
+    running.wait_line("worker started")
+    assert run("-b", bootstrap, "produce", "names", stdin="ann\n")[0] == 0
+    wait_for_greeting("hello ann")
+    (shop / "words.py").write_text("WORD = 'good morning'")
+    wait_for_greeting("good morning ann")
+    assert running.end(signal.SIGINT) == 0

@@ -34,6 +34,7 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.activity.inactive_versions import read_inactive
 from flowlog.streams.activity.reading import waiting_count
 from flowlog.streams.control.checks.offset_checks import missing_input
+from flowlog.streams.control.checks.unimported_steps import unimported_steps
 from flowlog.streams.control.commands.reset import (
     OwnTopics,
     ResetPlan,
@@ -259,6 +260,8 @@ def reset_command(
     for note in connector_notes(plan, inventory.partition_counts):
         chosen.note(note)
     if topology:
+        for finding in unimported_steps(admin, topology, inventory):
+            chosen.note(f"warning: {finding.message}. Hint: {finding.hint}")
         for finding in advised_findings(topology, inventory):
             if finding.recomputes and not finding.command.startswith("flowlog app reset"):
                 chosen.note(f"{finding.message}. That needs no reset: {finding.hint}")

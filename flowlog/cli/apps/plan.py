@@ -41,7 +41,7 @@ def plan_command(app: str, strict: bool) -> ExitCode:
         )
     chosen = options.current()
     admin = admin_of(chosen.cluster())
-    loaded = load_app(app)
+    loaded = load_app(app, is_deployed=True)
     code = NewCode(loaded.topology(), is_exactly_once=loaded.processing != "at_least_once")
     topology = with_current_matches(admin, as_placed(admin, code.topology))
     plan = survey_change(admin, topology, code)

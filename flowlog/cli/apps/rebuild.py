@@ -29,6 +29,7 @@ from flowlog.cli.common.loading import load_app_with_login, require_code
 from flowlog.cli.common.output import Column, emit
 from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.checks.unimported_steps import unimported_steps
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.planning.change_plan import rebuild_parts
 from flowlog.streams.control.planning.change_survey import live_inventory
@@ -181,6 +182,8 @@ def _run(
             f"{delay}after the switch, flowlog deletes {records_in(chosen.cluster(), plan.topics)}"
             f" in the own topics of version {plan.live}"
         )
+    for finding in unimported_steps(admin, topology, live):
+        chosen.note(f"warning: {finding.message}. Hint: {finding.hint}")
     for note in plan.notes:
         chosen.note(note)
     if dry_run:

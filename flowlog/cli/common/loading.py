@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import importlib
 import importlib.util
+import logging
 import os
 import sys
 import traceback
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from pathlib import Path
 from types import ModuleType
@@ -19,6 +20,8 @@ from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
 
 from .app_files import import_file, package_of
+
+log: Final = logging.getLogger("flowlog.cli")
 
 NOT_FOUND: Final = "APP_NOT_FOUND"
 FAILED: Final = "APP_FAILED"
@@ -82,8 +85,10 @@ def require_code(app: str) -> None:
         )
 
 
-def load_app(text: str) -> Any:
+def load_app(text: str, *, is_deployed: bool = False) -> Any:
     """Import the module and return its app. From now on, hints say `text` in place of APP.
+
+    `is_deployed`: a plan or a worker will compare the app with its cluster, which keeps its state.
 
     Raises:
         FlowlogError: APP_NOT_FOUND (no such module or attribute, or it is not an app), APP_FAILED
@@ -93,6 +98,7 @@ def load_app(text: str) -> Any:
     module = _import(target)
     app = _pick(module, target)
     set_app_argument(text)
+    _note_unimported(app, module, is_deployed=is_deployed)
     return app
 
 
@@ -105,6 +111,28 @@ def load_app_with_login(text: str) -> Any:
     app = load_app(text)
     share_login_with_registry(app, options.current().settings())
     return app
+
+
+def _note_unimported(app: Any, module: ModuleType, *, is_deployed: bool) -> None:
+    """Tell the app of the modules with steps that it lacks; see `control/checks/unimported_steps`.
+
+    Other commands may have no cluster, or a new one each time. So they warn here, of the clear cases.
+    """
+    from .step_modules import find_unimported
+
+    found = find_unimported(app, module)
+    if not is_deployed:
+        for steps in found:
+            if steps.is_missed == "always":
+                log.warning("%s: %s. Hint: %s", app.name, steps.message, steps.hint)
+        found = [
+            replace(steps, is_missed="if they have run")
+            for steps in found
+            if steps.is_missed != "always"
+        ]
+    if found:
+        app._unimported = tuple(found)
+        app._changed()
 
 
 def _import(target: AppTarget) -> ModuleType:

@@ -107,7 +107,7 @@ def _run_one(app: str, own: WorkerSettings) -> int:
     if is_under_dev:
         DEBUGGER.install(children.take_terminal())
     if (link := DevLink.from_environment()) is None:
-        loaded, following = load_app(app), None
+        loaded, following = load_app(app, is_deployed=not is_under_dev), None
     else:
         from flowlog.cli.getting_started.dev_worker import prepare_worker
 

@@ -41,6 +41,7 @@ from flowlog.streams.topology.graph.topics import (
     checked_partitioner,
     timestamp_reader,
 )
+from flowlog.streams.topology.graph.unimported import UnimportedSteps
 from flowlog.streams.topology.passes.compilation import Root
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.windows.emit import EmitOption
@@ -138,6 +139,7 @@ class AppCore:
         self._unused_decorators: list[TableDecoratorBase[Any]] = []
         self._resources: list[DeclaredResource] = []
         self._connectors: dict[str, DeclaredConnector] = {}
+        self._unimported: tuple[UnimportedSteps, ...] = ()
         self._topology: Topology | None = None
         self._query_service: QueryService | None = None
         self._run_tables: Any = None
@@ -402,6 +404,7 @@ class AppCore:
             compiled,
             accepted_missing=self._accepted_missing,
             accepted_grown=self._accepted_grown,
+            unimported=self._unimported,
         )
 
     # For the parts of an app

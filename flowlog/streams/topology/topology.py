@@ -16,6 +16,7 @@ from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.event_sourcing.command_records import AggregateTopics
 from flowlog.streams.partitioner import KeyPartitioner, partition_by_crc32, partition_of
 from flowlog.streams.progress.horizon import TimeRules
+from flowlog.streams.topology.graph.unimported import UnimportedSteps
 
 from .describe import describe
 from .graph.connectors import DeclaredConnector, DeclaredSink
@@ -307,6 +308,7 @@ class Topology:
     view_plans: of the views that have hops. They are those of new views until `with_stored_views`.
     stored_views: what that function was given, if it had to change a plan.
     accepted_missing, accepted_grown: the app's `accept_missing_input` and `accept_grown_input`.
+    unimported: the modules with further steps that the command line has found in the app's project.
     """
 
     app: str
@@ -332,6 +334,7 @@ class Topology:
     stored_views: Mapping[str, bool] = field(default_factory=dict)
     accepted_missing: frozenset[str] = frozenset()
     accepted_grown: frozenset[str] = frozenset()
+    unimported: tuple[UnimportedSteps, ...] = ()
     _index: _Index = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -611,6 +614,12 @@ def all_steps(topology: Topology) -> list[Node]:
         source.node for sub_topology in topology.sub_topologies for source in sub_topology.sources
     ]
     return in_order([root for root in roots if not root.is_router])
+
+
+def step_names(topology: Topology) -> tuple[str, ...]:
+    """The names of the steps, tables, views and connectors, as the user knows them."""
+    names = {step.public_name for step in all_steps(topology)}
+    return tuple(sorted(names.union(connector.name for connector in topology.connectors)))
 
 
 def shares_time(sources: Sequence[tuple[bool, bool]]) -> bool:

@@ -24,7 +24,7 @@ from flowlog.streams.serdes.published import UNDECLARED, PartType
 from flowlog.streams.topology.graph.connectors import DeclaredSource
 from flowlog.streams.topology.graph.names import LOADED_TYPES_TOPIC, types_topic
 from flowlog.streams.topology.identity.enum_members import Enums, enums_of_app
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import Topology, step_names
 
 from .control_log import ControlLog
 
@@ -41,6 +41,7 @@ class TypeEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     key, value: see `PartType`. An entry without them withdraws the earlier one.
     is_table: the app has a table of the topic's name, so the topic has each version of its rows.
     enums: only in the entry without a topic. An app without internal topics has no definition for them.
+    steps: also only in that entry; see `step_names`. Releases up to 0.5.0 do not write them.
     """
 
     topic: str
@@ -50,6 +51,7 @@ class TypeEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     value: Any = None
     is_table: bool = False
     enums: Enums = {}
+    steps: tuple[str, ...] | None = None
 
 
 class TypeLog(ControlLog[TypeEntry]):
@@ -59,16 +61,17 @@ class TypeLog(ControlLog[TypeEntry]):
         super().__init__(admin, topic, TypeEntry)
         self.current: dict[tuple[str, bool], TypeEntry] = {}
         self.enums: Enums = {}
+        self.steps: tuple[str, ...] | None = None
 
     def take(self, offset: int, entry: TypeEntry) -> None:
         if not entry.topic:
-            self.enums = entry.enums
+            self.enums, self.steps = entry.enums, entry.steps
         self.current[entry.topic, entry.is_from_source] = entry
         if entry.value is None:
             del self.current[entry.topic, entry.is_from_source]
 
     def forget(self) -> None:
-        self.current, self.enums = {}, {}
+        self.current, self.enums, self.steps = {}, {}, None
 
     def publish(self, entries: Iterable[TypeEntry]) -> None:
         """Append the entries that the log lacked when it was last read."""
@@ -123,18 +126,29 @@ def publish_types(admin: Admin, topology: Topology) -> None:
         }
         if gone := sorted(own.current.keys() - kept):
             own.append(*(TypeEntry(*entry_key) for entry_key in gone))
-        if not topology.internal_topics and (enums := enums_of_app(topology)) != own.enums:
-            own.append(TypeEntry("", enums=enums))
+        enums = own.enums if topology.internal_topics else enums_of_app(topology)
+        if (enums, steps := step_names(topology)) != (own.enums, own.steps):
+            own.append(TypeEntry("", enums=enums, steps=steps))
 
 
 def published_enums(admin: Admin, app: str) -> Enums:
     """The enums of the app's last code without internal topics; none if the log may not be read."""
+    return _read_if_allowed(admin, app).enums
+
+
+def published_steps(admin: Admin, app: str) -> tuple[str, ...] | None:
+    """The names of the steps of the app's last code; None if they are unknown."""
+    return _read_if_allowed(admin, app).steps
+
+
+def _read_if_allowed(admin: Admin, app: str) -> TypeLog:
+    own = TypeLog(admin, types_topic(app))
     try:
-        return TypeLog(admin, types_topic(app)).read().enums
+        own.read()
     except ClientError as error:
         if error.code != NOT_ALLOWED:
             raise
-        return {}
+    return own
 
 
 def publish_loaded_type(admin: Admin, topic: str, rows: DataType) -> None:

@@ -10,6 +10,7 @@ from flowlog.streams.control.checks.history_checks import history_problems
 from flowlog.streams.control.checks.input_checks import input_problems, undeclared_histories
 from flowlog.streams.control.checks.offset_checks import moved_offsets, stranded_records
 from flowlog.streams.control.checks.returned_sinks import returned_sinks
+from flowlog.streams.control.checks.unimported_steps import unimported_steps
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.resources.changelog_reading import row_messages
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory, version_inventory
@@ -49,6 +50,9 @@ def survey_change(admin: Admin, topology: Topology, code: NewCode | None = None)
     inputs = survey_input(admin, topology, resumes=False)
     open_letters = [letter for letter in letters if not letter.is_settled]
     plan = plan_change(topology, live, inputs, open_letters, refusals, code)
+    if forgotten := unimported_steps(admin, topology, live):
+        findings = [*forgotten, *plan.findings]
+        return replace(plan, findings=findings, hint=forgotten[0].hint, command="")
     if versions.next == version:
         hint = f"version {version} is held or being built: flowlog app promote switches to it, and a rebuild starts over"
         return replace(plan, hint=hint)

@@ -25,6 +25,7 @@ from flowlog.streams.control.checks.returned_sinks import (
     report_empty_returned_sinks,
     returned_sinks,
 )
+from flowlog.streams.control.checks.unimported_steps import unimported_steps
 from flowlog.streams.control.creating import RECHECK_AFTER_S
 from flowlog.streams.control.logs.stored_views import is_gathering_forbidden
 from flowlog.streams.control.planning.change_plan import doubts, problems
@@ -74,6 +75,8 @@ def check_start(admin: Admin, topology: Topology) -> Inventory:
 
 def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     app, option = topology.app, admin.settings.option
+    for finding in unimported_steps(admin, topology, inventory):
+        log.warning("%s: %s. Hint: %s", app, finding.message, finding.hint)
     for doubt in doubts(topology, inventory, option):
         log.warning("%s: %s", app, doubt)
     if topology.stream_topics() & {part.topic for part in inventory.foreign_offsets}:
