@@ -154,6 +154,11 @@ def test_steps_that_have_run_are_missed_until_one_start_without_them(
     code, text = flowlog(*plan)
     assert (code, WARNING in text) == (6, True)
     assert WARNING in flowlog("app", "reset", "shop/main.py", "--dry-run", *cluster)[1]
+    core = Path("shop/core.py").read_text()
+    write(core=core.replace('")\norders', '", version=2)\norders'))
+    assert WARNING in flowlog(*plan)[1]
+    assert WARNING in flowlog("app", "rebuild", "shop/main.py", "--dry-run", *cluster)[1]
+    write(core=core)
     assert WARNING in start_and_stop("shop/main.py", flowlog_broker)
     assert flowlog(*plan)[0] == 0
 

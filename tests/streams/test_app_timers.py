@@ -161,7 +161,7 @@ def test_a_record_that_is_older_than_a_fired_timer_is_reported(
 
     @app.stream(beats)
     def watch(beat: int, ctx: fl.Ctx, last: fl.State[int]) -> None:
-        ctx.timer("silent", after=30)
+        ctx.timer("silent", after="30ms")
 
     @watch.on_timer("silent")
     def silent(last: fl.State[int]) -> None: ...

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 import sys
 import warnings
 from collections.abc import Iterator
@@ -27,6 +28,7 @@ _ADDING: Final = ("stream", "table", "join", "view", "aggregate", "cron", "sourc
 _NAMED_FIRST: Final = ("view", "aggregate", "source")
 _USING: Final = ("connect", "test", "run", "start", "topology")
 """The methods of an app whose results are no parts of it."""
+_IMPORT: Final = re.compile(r"^[ \t]*(?:from|import)\s[^\n(]*(?:\([^)]*)?", re.MULTILINE)
 _ENTRIES: Final = ("main", "__main__")
 
 
@@ -39,7 +41,7 @@ def find_unimported(app: Any, module: ModuleType) -> list[UnimportedSteps]:
     if package is None and is_installed_file(file):  # Its neighbours are other projects.
         return []
     project = _Project(app, named.parent if package is None else package.folder)
-    others = [project.read(path) for path in project.files if path not in project.loaded]
+    others = project.unloaded_users()
     if not (missing := [source for source in others if source.adds_steps]):
         return []
     with_steps = {path for path in project.loaded if project.read(path).adds_steps}
@@ -113,6 +115,19 @@ class _Project:
             if os.path.basename(file) in names and (path := real.get(os.path.realpath(file))):
                 self.loaded[path] = module
         self._sources: dict[Path, _Source] = {}
+
+    def unloaded_users(self) -> list[_Source]:
+        """The files that are not imported and may use the app. Parsing all files would be slow."""
+        imported = {path: _imported_words(path) for path in self.files if path not in self.loaded}
+        users: list[_Source] = []
+        owners = list(self.loaded) if imported else []
+        while owners:
+            words = {path.parent.name if path.stem == "__init__" else path.stem for path in owners}
+            near = [path for path, own in imported.items() if own & {*words, "."}]
+            sources = [self.read(path) for path in near if imported.pop(path)]
+            owners = [source.path for source in sources if source.parts]
+            users += sources
+        return users
 
     def name_of(self, source: _Source) -> str:
         """The name by which to import a module."""
@@ -227,6 +242,15 @@ def _python_files(folder: Path) -> Iterator[Path]:
         is_package = entry.name.isidentifier() and entry.name not in ("test", "tests")
         if is_package and not entry.is_symlink() and any(entry.glob("*.py")):
             yield from _python_files(entry)
+
+
+def _imported_words(path: Path) -> set[str]:
+    """The words in a file's lines that begin an import, and "." if one of those is relative."""
+    try:
+        lines = " ".join(_IMPORT.findall(path.read_text(errors="replace")))
+    except OSError:
+        return set()
+    return {*re.findall(r"\w+", lines), *(["."] if "from ." in lines else [])}
 
 
 def _parsed(path: Path) -> list[ast.stmt]:

@@ -377,8 +377,10 @@ def test_types_are_published_once_and_withdrawn_with_their_topics():
     log = TypeLog(admin, types_topic("app"))
     log.append(TypeEntry("rows", True, value=1), TypeEntry("gone", True, value=1))
     kept = {("rows", True), ("rows", False)}
-    assert publish("a") == publish("a") == ({*kept, ("a", False)}, 5)
-    assert publish() == (kept, 6)
+    assert publish("a") == publish("a") == ({*kept, ("a", False)}, 6)
+    assert "a-counts" in log.steps
+    assert publish() == (kept, 8)
+    assert log.steps == ("counts", "rows")
 
 
 def test_a_source_is_asked_for_its_type_until_it_states_one():
