@@ -3,6 +3,7 @@
 import json
 import re
 import sys
+from contextlib import contextmanager
 from pathlib import Path
 from uuid import uuid4
 
@@ -97,6 +98,11 @@ def test_the_module_that_imports_the_steps_is_the_cure(write, flowlog):
     assert "WITHOUT" not in text
 
 
+def test_steps_are_found_through_a_module_that_passes_the_app_on(write, flowlog):
+    write(core=CORE, zoo="from .core import app, orders", steps=STEPS.replace(".core", ".zoo"))
+    assert WARNING in flowlog("topology", "shop/core.py")[1]
+
+
 def test_no_module_is_imported_to_find_out(write, flowlog):
     write(core=CORE, steps=f"open('imported', 'w')\n{STEPS}", broken="def (")
     assert WARNING in flowlog("topology", "shop/core.py")[1]
@@ -115,13 +121,14 @@ def test_a_leftover_raises_no_alarm_where_nothing_is_kept(write, flowlog):
     assert "WITHOUT" not in flowlog("topology", "shop/core.py")[1]
 
 
-def start_and_stop(app, broker):
-    """The log of a worker."""
+@contextmanager
+def running(app, broker):
+    """A worker; it gives the log of the start."""
     words = [sys.executable, "-m", "flowlog", "worker", app, "-b", broker.bootstrap]
     with Process([*words, "--http", "127.0.0.1:0"], Path(f"{uuid4().hex}.log")) as worker:
         worker.wait_until(lambda: "1 task" in worker.log, "the start", 60)
+        yield worker.log
         worker.stop(60)
-        return worker.log
 
 
 @pytest.mark.thorough
@@ -143,7 +150,8 @@ def test_steps_that_have_run_are_missed_until_one_start_without_them(
     plan = "app", "plan", "shop/main.py", "--strict", *cluster
     counting = "from shop.core import app, orders" + OWN_STEP
     write(core=CORE, counting=counting, steps=STEPS, main=MAIN + "from . import counting")
-    assert "WITHOUT" not in start_and_stop("shop/main.py", flowlog_broker)
+    with running("shop/main.py", flowlog_broker) as log:
+        assert "WITHOUT" not in log
     assert flowlog(*plan)[0] == 0
 
     code, text = flowlog("app", "plan", "shop/core.py", "--strict", *cluster)
@@ -157,9 +165,13 @@ def test_steps_that_have_run_are_missed_until_one_start_without_them(
     core = Path("shop/core.py").read_text()
     write(core=core.replace('")\norders', '", version=2)\norders'))
     assert WARNING in flowlog(*plan)[1]
-    assert WARNING in flowlog("app", "rebuild", "shop/main.py", "--dry-run", *cluster)[1]
+    write(core=core, whole=MAIN + "from . import counting")
+    with running("shop/whole.py", flowlog_broker):
+        write(core=core.replace('")\norders', '", version=2)\norders'))
+        assert WARNING in flowlog("app", "rebuild", "shop/main.py", "--dry-run", *cluster)[1]
     write(core=core)
-    assert WARNING in start_and_stop("shop/main.py", flowlog_broker)
+    with running("shop/main.py", flowlog_broker) as log:
+        assert WARNING in log
     assert flowlog(*plan)[0] == 0
 
 

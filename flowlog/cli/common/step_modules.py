@@ -44,7 +44,7 @@ def find_unimported(app: Any, module: ModuleType) -> list[UnimportedSteps]:
     others = project.unloaded_users()
     if not (missing := [source for source in others if source.adds_steps]):
         return []
-    with_steps = {path for path in project.loaded if project.read(path).adds_steps}
+    with_steps = project.loaded_with_steps()
     is_alone = with_steps <= {named}  # So it is no module whose job is to import the others.
     found = []
     for source in missing:
@@ -100,34 +100,48 @@ class _Source:
 
 
 class _Project:
-    """The Python files in and below a folder, without its tests.
-
-    loaded: those that are imported, with their modules.
-    """
+    """The Python files in and below a folder, without its tests."""
 
     def __init__(self, app: Any, folder: Path) -> None:
         self._app, self._folder = app, folder
-        self.files = list(islice(_python_files(folder), FILES_MAX))
-        real = {os.path.realpath(path): path for path in self.files}
-        names = {path.name for path in self.files}
-        self.loaded: dict[Path, ModuleType] = {}
+        self._files = list(islice(_python_files(folder), FILES_MAX))
+        self._loaded: dict[Path, ModuleType] = {}
+        real_folder, known = Path(os.path.realpath(folder)), set(self._files)
+        names = {path.name for path in self._files}
         for module, file in _imported_files():
-            if os.path.basename(file) in names and (path := real.get(os.path.realpath(file))):
-                self.loaded[path] = module
-        self._sources: dict[Path, _Source] = {}
+            if os.path.basename(file) in names:
+                real = Path(os.path.realpath(file))
+                inside = real.is_relative_to(real_folder)
+                path = folder / real.relative_to(real_folder) if inside else Path(file)
+                if path in known:
+                    self._loaded[path] = module
+        self._parts = {
+            path: {name for name, value in list(vars(module).items()) if self._is_part(value)}
+            for path, module in self._loaded.items()
+        }
+
+    def loaded_with_steps(self) -> set[Path]:
+        """The imported files that have added steps."""
+        return {path for path in self._loaded if self._parts[path] and self._read(path).adds_steps}
 
     def unloaded_users(self) -> list[_Source]:
-        """The files that are not imported and may use the app. Parsing all files would be slow."""
-        imported = {path: _imported_words(path) for path in self.files if path not in self.loaded}
-        users: list[_Source] = []
-        owners = list(self.loaded) if imported else []
+        """The files that are not imported, and that use the app or a module that does.
+
+        Only those are parsed whose imports name such a module, because a project may be large.
+        """
+        imported = {path: _imported_words(path) for path in self._files if path not in self._loaded}
+        users: dict[Path, _Source] = {}
+        owners = [path for path, parts in self._parts.items() if parts]
         while owners:
             words = {path.parent.name if path.stem == "__init__" else path.stem for path in owners}
-            near = [path for path, own in imported.items() if own & {*words, "."}]
-            sources = [self.read(path) for path in near if imported.pop(path)]
-            owners = [source.path for source in sources if source.parts]
-            users += sources
-        return users
+            words |= {"." for path in owners if path.stem == "__init__"}
+            owners = []
+            for path in (path for path, own in imported.items() if own & words):
+                source = users[path] = self._read(path)
+                if source.parts - self._parts.get(path, set()):
+                    self._parts[path] = source.parts
+                    owners.append(path)
+        return list(users.values())
 
     def name_of(self, source: _Source) -> str:
         """The name by which to import a module."""
@@ -135,22 +149,17 @@ class _Project:
         parts = source.path.relative_to(root).with_suffix("").parts
         return ".".join(parts).removesuffix(".__init__")
 
-    def read(self, path: Path) -> _Source:
-        if path not in self._sources:
-            source = self._sources[path] = _Source(path)
-            if path in self.loaded:
-                source.parts = {
-                    name for name, value in vars(self.loaded[path]).items() if self._is_part(value)
-                }
-            for statement in _top_level(_parsed(path)):
-                if isinstance(statement, ast.Import | ast.ImportFrom):
-                    self._follow_import(source, statement)
-                else:
-                    self._follow_statement(source, statement)
-        return self._sources[path]
+    def _read(self, path: Path) -> _Source:
+        source = _Source(path, set(self._parts.get(path, ())))
+        for statement in _top_level(_parsed(path)):
+            if isinstance(statement, ast.Import | ast.ImportFrom):
+                self._follow_import(source, statement)
+            else:
+                self._follow_statement(source, statement)
+        return source
 
     def _is_part(self, value: Any) -> bool:
-        is_ours = any(base.__module__.startswith("flowlog.") for base in type(value).__mro__)
+        is_ours = any(str(base.__module__).startswith("flowlog.") for base in type(value).__mro__)
         return value is self._app or (is_ours and getattr(value, "_app", None) is self._app)
 
     def _follow_import(self, source: _Source, statement: ast.Import | ast.ImportFrom) -> None:
@@ -162,7 +171,7 @@ class _Project:
                 continue
             module, level = statement.module or "", statement.level
             origin = self._find(source, module, level)
-            parts = set() if origin is None else self.read(origin).parts
+            parts = set() if origin is None else self._parts.get(origin, set())
             if origin is not None and (
                 taken := parts if alias.name == "*" else parts & {alias.name}
             ):
@@ -172,9 +181,9 @@ class _Project:
                 source.modules[name] = path
 
     def _is_app(self, path: Path, name: str) -> bool:
-        if path in self.loaded:
-            return vars(self.loaded[path]).get(name) is self._app
-        return name == "app" and self.read(path).has_app
+        if path in self._loaded:
+            return vars(self._loaded[path]).get(name) is self._app
+        return name == "app"
 
     def _find(self, source: _Source, module: str, level: int) -> Path | None:
         """The project's file that an import names."""
@@ -218,7 +227,7 @@ class _Project:
             case ast.Call(function):
                 return self._is_of_app(source, function)
             case ast.Attribute(owner, name) if path := source.modules.get(ast.unparse(owner)):
-                return name in self.read(path).parts
+                return name in self._parts.get(path, ())
             case ast.Attribute(owner, name):
                 return name not in _USING and self._is_of_app(source, owner)
         return False

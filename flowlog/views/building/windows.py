@@ -152,7 +152,7 @@ def _window_of(plan: Windows) -> WindowKind:
     shape, grace_ms = plan.shape, plan.timing.grace_ms
     grace = to_text(grace_ms)
     if isinstance(shape, Sessions):
-        kept: Duration = to_text(shape.gap_ms + grace_ms)
+        kept: Duration | None = to_text(shape.gap_ms + grace_ms)
         return session(to_text(shape.gap_ms), grace=grace, retention=kept)
     bucket, size_ms = shape.bucket, _longest_ms(shape)
     size = to_text(size_ms)
