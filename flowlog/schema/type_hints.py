@@ -18,7 +18,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
-from importlib.util import resolve_name
+from importlib.util import find_spec, resolve_name
+from os.path import realpath
 from types import SimpleNamespace
 from typing import Annotated, Any, Final, ForwardRef, Literal
 from weakref import WeakSet
@@ -358,21 +359,30 @@ def _is_missing_submodule(statement: ast.stmt, bound: Any) -> bool:
 def _run(statement: ast.stmt, namespace: Namespace) -> None:
     """Run a statement in a module. An import may fail, as a circular one or one of stubs does."""
     text = ast.unparse(statement)
-    if text in namespace.get(_FAILURES, {}) and _would_import(statement, namespace):
+    new_module = _new_module_of(statement, namespace)
+    if new_module and text in namespace.get(_FAILURES, {}):
         return  # The module's code would run again, up to the same error.
     try:
+        if new_module and _is_running_script(new_module):
+            raise ImportError("it would run the script a second time")
         exec(text, namespace)
     except (Exception, SystemExit) as error:
         namespace.setdefault(_FAILURES, {})[text] = f"{type(error).__name__}: {error}"
 
 
-def _would_import(statement: ast.stmt, namespace: Namespace) -> bool:
-    """Whether a statement names a module that is not imported yet."""
+def _new_module_of(statement: ast.stmt, namespace: Namespace) -> str:
+    """The module that a statement names, if that is not imported yet; else ""."""
+    module = statement.names[0].name if isinstance(statement, ast.Import) else ""
     if isinstance(statement, ast.ImportFrom):
-        module = "." * statement.level + (statement.module or "")
         with suppress(ImportError):
-            return resolve_name(module, namespace.get("__package__")) not in sys.modules
-    return isinstance(statement, ast.Import) and statement.names[0].name not in sys.modules
+            relative_name = "." * statement.level + (statement.module or "")
+            module = resolve_name(relative_name, namespace.get("__package__"))
+    return "" if module in sys.modules else module
+
+
+def _is_running_script(module: str) -> bool:
+    spec, script = find_spec(module), getattr(sys.modules.get("__main__"), "__file__", None)
+    return bool(spec and spec.origin and script and realpath(spec.origin) == realpath(script))
 
 
 def _guarded_statements(namespace: Namespace) -> Mapping[str, list[ast.stmt]]:

@@ -222,3 +222,10 @@ from flowlog.running.shipping import unpack_app
 topic = unpack_app(open("packed", "rb").read()).topics["rows"]
 print(repr(topic.value_serde.decode(b'{"price": "1.5"}').price))"""
     assert run("-c", program, folder=tmp_path).strip() == repr(Decimal("1.5"))
+
+
+def test_the_running_script_is_not_imported_again(tmp_path):
+    step = "if TYPE_CHECKING:\n  from main import Row\n@app.stream(numbers)\ndef f(n: Row): ..."
+    (tmp_path / "linted.py").write_text(HEAD + step)
+    (tmp_path / "main.py").write_text("print('runs')\nclass Row: ...\nimport linted")
+    assert run("main.py", folder=tmp_path) == "runs\n"
