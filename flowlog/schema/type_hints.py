@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from importlib.util import find_spec, resolve_name
-from os.path import realpath
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Annotated, Any, Final, ForwardRef, Literal
 from weakref import WeakSet
@@ -382,7 +382,9 @@ def _new_module_of(statement: ast.stmt, namespace: Namespace) -> str:
 
 def _is_running_script(module: str) -> bool:
     spec, script = find_spec(module), getattr(sys.modules.get("__main__"), "__file__", None)
-    return bool(spec and spec.origin and script and realpath(spec.origin) == realpath(script))
+    if not (spec and spec.origin and script):
+        return False
+    return Path(spec.origin).resolve() == Path(script).resolve()
 
 
 def _guarded_statements(namespace: Namespace) -> Mapping[str, list[ast.stmt]]:
