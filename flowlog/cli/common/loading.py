@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import importlib
 import importlib.util
+import logging
 import os
 import sys
 import traceback
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from pathlib import Path
 from types import ModuleType
@@ -17,6 +18,10 @@ from flowlog.base.logs import set_app_argument
 from flowlog.base.text_files import user_path
 from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
+
+from .app_files import import_file, package_of
+
+log: Final = logging.getLogger("flowlog.cli")
 
 NOT_FOUND: Final = "APP_NOT_FOUND"
 FAILED: Final = "APP_FAILED"
@@ -35,7 +40,8 @@ class AppTarget:
     def source(self) -> Path | None:
         """The file or package folder to watch; None where the module cannot be found."""
         if self.file is not None:
-            return self.file
+            package = package_of(self.file)
+            return self.file if package is None else package.folder
         with _import_path(Path.cwd()):
             try:
                 spec = importlib.util.find_spec(self.module.partition(".")[0])
@@ -79,8 +85,10 @@ def require_code(app: str) -> None:
         )
 
 
-def load_app(text: str) -> Any:
+def load_app(text: str, *, is_deployed: bool = False) -> Any:
     """Import the module and return its app. From now on, hints say `text` in place of APP.
+
+    `is_deployed`: a plan or a worker will compare the app with its cluster, which keeps its state.
 
     Raises:
         FlowlogError: APP_NOT_FOUND (no such module or attribute, or it is not an app), APP_FAILED
@@ -90,6 +98,7 @@ def load_app(text: str) -> Any:
     module = _import(target)
     app = _pick(module, target)
     set_app_argument(text)
+    _note_unimported(app, module, is_deployed=is_deployed)
     return app
 
 
@@ -104,14 +113,37 @@ def load_app_with_login(text: str) -> Any:
     return app
 
 
+def _note_unimported(app: Any, module: ModuleType, *, is_deployed: bool) -> None:
+    """Tell the app of the modules with steps that it lacks; see `control/checks/unimported_steps`.
+
+    Other commands may have no cluster, or a new one each time. So they warn here, of the clear cases.
+    """
+    from .step_modules import find_unimported
+
+    found = find_unimported(app, module)
+    if not is_deployed:
+        for steps in found:
+            if steps.is_missed == "always":
+                log.warning("%s: %s. Hint: %s", app.name, steps.message, steps.hint)
+        found = [
+            replace(steps, is_missed="if they have run")
+            for steps in found
+            if steps.is_missed != "always"
+        ]
+    if found:
+        app._unimported = tuple(found)
+        app._changed()
+
+
 def _import(target: AppTarget) -> ModuleType:
     try:
         if target.file is not None:
-            return _import_file(target.module, target.file)
+            return import_file(target.file)
         with _import_path(Path.cwd()):
             return importlib.import_module(target.module)
     except ModuleNotFoundError as error:
-        if error.name is not None and (target.module + ".").startswith(error.name + "."):
+        is_target = error.name is not None and f"{target.module}.".startswith(f"{error.name}.")
+        if is_target and target.file is None:
             raise FlowlogError(
                 f"no module {target.module!r}",
                 code=NOT_FOUND,
@@ -127,24 +159,6 @@ def _import(target: AppTarget) -> ModuleType:
         ) from error
     except Exception as error:
         raise _failed(target, error) from error
-
-
-def _import_file(name: str, file: Path) -> ModuleType:
-    """Import a file under its own name, its folder importable as if python had run it."""
-    folder = str(file.parent)
-    if folder not in sys.path:
-        sys.path.insert(0, folder)
-    spec = importlib.util.spec_from_file_location(name, file)
-    assert spec is not None, f"{file} is a python file"
-    assert spec.loader is not None, f"{file} is a python file"
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[name] = module
-    try:
-        spec.loader.exec_module(module)
-    except BaseException:
-        sys.modules.pop(name, None)
-        raise
-    return module
 
 
 def _pick(module: ModuleType, target: AppTarget) -> Any:
@@ -186,7 +200,8 @@ def _failed(target: AppTarget, error: BaseException) -> FlowlogError:
     frames = [
         frame
         for frame in traceback.extract_tb(error.__traceback__)
-        if "importlib" not in frame.filename and Path(frame.filename) != Path(__file__)
+        if "importlib" not in frame.filename
+        and Path(frame.filename).parent != Path(__file__).parent
     ]
     own = [
         frame

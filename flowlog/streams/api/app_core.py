@@ -23,6 +23,7 @@ from flowlog.streams.serdes.formats.link import RegistryLink
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rewriter_of, rows_of
 from flowlog.streams.topology.compile import compile_topology
 from flowlog.streams.topology.graph.connectors import DeclaredConnector
+from flowlog.streams.topology.graph.function_checks import require_result_class
 from flowlog.streams.topology.graph.indexes import TableIndex
 from flowlog.streams.topology.graph.names import application_id, checked_name, name_and_version
 from flowlog.streams.topology.graph.nodes import (
@@ -40,6 +41,7 @@ from flowlog.streams.topology.graph.topics import (
     checked_partitioner,
     timestamp_reader,
 )
+from flowlog.streams.topology.graph.unimported import UnimportedSteps
 from flowlog.streams.topology.passes.compilation import Root
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.windows.emit import EmitOption
@@ -137,6 +139,7 @@ class AppCore:
         self._unused_decorators: list[TableDecoratorBase[Any]] = []
         self._resources: list[DeclaredResource] = []
         self._connectors: dict[str, DeclaredConnector] = {}
+        self._unimported: tuple[UnimportedSteps, ...] = ()
         self._topology: Topology | None = None
         self._query_service: QueryService | None = None
         self._run_tables: Any = None
@@ -401,6 +404,7 @@ class AppCore:
             compiled,
             accepted_missing=self._accepted_missing,
             accepted_grown=self._accepted_grown,
+            unimported=self._unimported,
         )
 
     # For the parts of an app
@@ -550,6 +554,7 @@ class AppCore:
         if isinstance(known, Topic):
             return known
         if node.value_serde is None:
+            require_result_class(node)
             raise TopologyError(
                 f"the type of what {node.name} writes to topic {topic!r} is not known",
                 code="TYPE_UNKNOWN",
