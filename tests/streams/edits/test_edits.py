@@ -155,7 +155,7 @@ def with_docstrings(text):
 
 
 def with_other_local_names(text):
-    return re.sub(r"\b(tick|order|extras)\b", r"a_\1", text)
+    return re.sub(r"(?<!-)\b(tick|order|extras)\b", r"a_\1", text)
 
 
 @pytest.mark.parametrize("rewrite", [str, without_comments_and_layout, with_docstrings])

@@ -22,6 +22,7 @@ from flowlog.streams.topology.graph.wiring import Gathered
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .checksums import (
+    KEY_FIELD,
     code_checksums,
     is_other_code,
     is_other_origin,
@@ -32,7 +33,7 @@ from .checksums import (
 )
 from .enum_members import Enums, enums_in, enums_of, enums_of_app, moved_members
 from .state_forms import form_change, have_same_values, state_form
-from .table_code import STEPS, Checksums, are_comparable, edited_names, table_checksums
+from .table_code import Checksums, are_comparable, edited_names, table_checksums
 
 MIGRATED_AWAY: Final = "rows were migrated from the type that this code has"
 
@@ -298,18 +299,23 @@ def compare(before: Definition, now: Definition) -> Iterator[Change]:
         if change := state_change(old, new):
             yield Change(name, "form", change)
         yield from (Change(name, "wiring", fact) for fact in old.wiring if fact not in new.wiring)
+        # Bytecode differs also for a new docstring, or for other line breaks.
+        may_be_edited = not has_comparable_code(old, new) or edited_names(
+            old.used_code, new.used_code
+        )
         for role, checksum in old.row_functions.items():
-            if is_other_code(checksum, new.row_functions.get(role, checksum)):
+            is_other = is_other_code(checksum, new.row_functions.get(role, checksum))
+            if is_other and (may_be_edited or role == KEY_FIELD):
                 yield Change(name, "row function", role)
         for topic, origin in old.times.items():
-            if is_other_origin(origin, new.times.get(topic, origin)):
+            if may_be_edited and is_other_origin(origin, new.times.get(topic, origin)):
                 yield Change(name, "time", topic)
         for topic, origin in old.keys.items():
             if is_other_origin(origin, new.keys.get(topic, origin)):
                 yield Change(name, "key", topic)
         is_other = is_other_code(old.code, new.code)
         if is_other and {old.code, *old.other_codes}.isdisjoint((new.code, *new.other_codes)):
-            if not has_comparable_code(old, new) or edited_names(old.used_code, new.used_code):
+            if may_be_edited:
                 yield Change(name, "code")
         elif is_other and old.outputs is None and new.outputs:
             yield Change(name, "output")
@@ -322,8 +328,11 @@ def compare(before: Definition, now: Definition) -> Iterator[Change]:
 
 
 def has_comparable_code(old: StoreDefinition, new: StoreDefinition) -> bool:
-    """Whether `used_code` shows each edit of the steps. Releases up to 0.5.0 have recorded only `code`."""
-    return are_comparable(old.used_code.get(STEPS, ""), new.used_code.get(STEPS, ""))
+    """Whether `used_code` shows each edit. Releases up to 0.5.0 have recorded only hashes of bytecode."""
+    shared = old.used_code.keys() & new.used_code.keys()
+    return bool(shared) and all(
+        are_comparable(old.used_code[name], new.used_code[name]) for name in shared
+    )
 
 
 def stores_with_edits(before: Definition, now: Definition) -> dict[str, list[str]]:

@@ -22,6 +22,7 @@ from flowlog.streams.topology.graph.walks import reachable
 from flowlog.streams.topology.topology import Topology, all_steps
 from flowlog.streams.windows.kinds import CustomWindow
 
+from .checksums import topics_with_keys_of
 from .used_code.own_code import OwnCode
 from .used_code.search import CodeSearch
 from .used_code.texts import checksum_of
@@ -174,7 +175,11 @@ class _TableSearch:
             for name, command in step.code.commands.items():
                 search.texts[name].add(search.add_given(command))
         for source in sources:
-            search.texts[f"source {source.name}"].add(search.add_given(source.source))
+            key_of = source.info.keyed_by
+            text = search.add_given(source.source, left_out=key_of)
+            search.texts[f"source {source.name}"].add(text)
+            if source.name in topics_with_keys_of(steps[0]):
+                search.texts[f"the key= of source {source.name}"].add(search.add_given(key_of))
             search.add_member_names(["read"])
         search.finish()
         return _checksums(search.texts)

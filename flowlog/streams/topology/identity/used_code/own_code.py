@@ -29,6 +29,8 @@ class OwnCode:
             given = code.function, code.undo, code.key_of, *code.options, *code.others.values()
             modules += (function.__module__ or "" for function in user_functions(given))
             modules += (declaration.module for declaration in step.declared_at[:1])
+        # A file that is run has a name of its own, and may still be in a package.
+        modules += [namespace_of(module).get("__package__") or "" for module in set(modules)]
         self._packages = {module.partition(".")[0] for module in modules} - _NEVER_OWN
 
     def has(self, value: object) -> bool:

@@ -99,10 +99,12 @@ class CodeSearch:
         if type(value) not in _WITHOUT_CODE and not is_lazy(value):
             self._later(self._follow_object, value, name)
 
-    def add_given(self, given: object) -> str:
+    def add_given(self, given: object, left_out: object = None) -> str:
         """Follow what flowlog was given to call, and return the text of its outermost functions."""
         called = given.call if isinstance(given, Function) else given
-        return _library_text(called) + "".join(sorted(set(self._follow_given(given, {}))))
+        return _library_text(called) + "".join(
+            sorted(set(self._follow_given(given, {id(left_out): left_out})))
+        )
 
     def add_record_type(self, annotation: Any) -> None:
         """Follow a type of records or rows. All its fields count, because flowlog fills and stores them."""
