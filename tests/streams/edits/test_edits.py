@@ -218,6 +218,8 @@ VALIDATOR = '    @field_validator("stars")\n    def _new(cls, stars):\n        r
         pytest.param("models", '    @field_validator("votes")', f'{VALIDATOR}    @field_validator("votes")', ["stars"], id="a validator"),
         pytest.param("helpers", "def scaled(", NEW_DISCOUNT, ["helped-total"], id="a registered function"),
         pytest.param("helpers", "    def handle", "    def on_bob(self): return 1\n    def handle", ["dispatched"], id="a method for getattr"),
+        pytest.param("models", "    LABEL", "    EXTRA = 0\n    LABEL", ["spent"], id="a constant that overrides"),
+        pytest.param("main", "LOW as FLOOR", "UNUSED as FLOOR", ["helped-total"], id="another import"),
         pytest.param("main", "total_of(helped,", "total_of(helped.filter(lambda n: n > 0),", ["helped-total"], id="a filter"),
         pytest.param("main", "@app.table(reviews)", "@app.table(reviews, init=lambda: 1)", ["stars"], id="an init"),
     ],

@@ -101,6 +101,7 @@ def _member_of_other_class(name: str, checksums: Checksums) -> str | None:
 
 
 def _joined(checksums: Checksums) -> Checksums:
+    """The checksums with one in place of all but that of the steps."""
     if not checksums or ALL_ELSE in checksums:
         return checksums
     others = {name: checksum for name, checksum in checksums.items() if name != STEPS}
@@ -129,9 +130,7 @@ class _TableSearch:
         if store not in _searched or _searched[store][0] != declared:
             try:
                 found = TableChecksums(self._search(steps), self._search_writers(steps))
-            except (
-                Exception
-            ) as error:  # The user's objects may raise anything, and the app must start.
+            except Exception as error:  # The user's objects may raise anything.
                 message = "%s: edits of the methods and constants of %s cannot be found: %r"
                 log.warning(message, self._topology.app, store.name, error)
                 found = TableChecksums({}, {})
@@ -139,6 +138,7 @@ class _TableSearch:
         return _searched[store][1]
 
     def _search(self, steps: list[Node]) -> Checksums:
+        """Search these steps, the tables that their functions query, and the `ts=` of their input."""
         search = self._begin(steps)
         search.texts[STEPS].add(repr([text for step in steps if (text := self._add(step, search))]))
         search.finish()
@@ -157,9 +157,9 @@ class _TableSearch:
         return _checksums(search.texts)
 
     def _search_writers(self, steps: list[Node]) -> Checksums:
-        topics = topics_read_by(
-            [*steps, *(table for step in steps for table in looked_up_by(step))]
-        )
+        """Search the commands, sources and steps that write the topics which these steps read."""
+        looked_up = [table for step in steps for table in looked_up_by(step)]
+        topics = topics_read_by([*steps, *looked_up])
         writers = [writer for topic in topics for writer in self._upstream.writers.get(topic, ())]
         earlier = self._upstream.of(writers) - set(steps)
         sources = [
@@ -180,12 +180,12 @@ class _TableSearch:
             search.texts[f"source {source.name}"].add(text)
             if source.name in topics_with_keys_of(steps[0]):
                 search.texts[f"the key= of source {source.name}"].add(search.add_given(key_of))
-            search.add_member_names(["read"])
+            search.add_member_names(["read"])  # The method of a `Source` that gives its records.
         search.finish()
         return _checksums(search.texts)
 
     def _begin(self, steps: Iterable[Node]) -> CodeSearch:
-        return CodeSearch(self._own, (place for step in steps for place in step.declared_at))
+        return CodeSearch(self._own, (line for step in steps for line in step.declared_at))
 
     def _add(self, step: Node, search: CodeSearch) -> str:
         """Add all that a step calls to a search, and return the text of its main functions."""

@@ -9,7 +9,8 @@ import flowlog as fl
 from . import helpers
 from .helpers import DISCOUNTS, Dispatcher, Pricer, shipped, size, times, tipped, with_fee
 from .models import NUMBER, Account, Order, Paid, PaidInEuros, Pay, Review, Tier, Totals
-from .settings import LOW, settings
+from .settings import LOW as FLOOR
+from .settings import settings
 
 app = fl.App("shop")
 orders = app.topic("orders", key=str, value=Order)
@@ -47,7 +48,7 @@ def stars(total: int, review: Review) -> int:
 def helped(tick: int) -> int:
     from .late import postage
 
-    return DISCOUNTS["ada"](tipped(tick) + shipped(tick) + size(tick) + postage(tick)) + LOW + 1
+    return DISCOUNTS["ada"](tipped(tick) + shipped(tick) + size(tick) + postage(tick)) + FLOOR + 1
 
 
 total_of(helped, "helped-total")

@@ -22,8 +22,10 @@ class Tier(Enum):
 
 
 class Priced:
+    EXTRA = len("x")
+
     def net(self):
-        return self.cents + 1
+        return self.cents + self.EXTRA + 1
 
     def __hash__(self):
         return self.cents % 1000 + 1  # any order

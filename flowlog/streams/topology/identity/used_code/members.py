@@ -28,7 +28,7 @@ class Member(NamedTuple):
 
     bindings: none if the class has no source.
     is_hook: Python or a library uses it, as with `__lt__`, a validator or `model_config`.
-    overrides: it is a method that a base class has too.
+    overrides: a base class has it too.
     """
 
     name: str
@@ -64,7 +64,7 @@ def members_of(classes: Sequence[Place], cls: type | None, own: OwnCode) -> Iter
             or name in ("Config", "Meta")
         )
         is_field = is_field or (Enum in bases and not is_method)
-        overrides = is_method and bool(overridden)
+        overrides = bool(overridden)
         yield Member(
             _stored_name(name, cls), value, placed, is_method, is_field, is_hook, overrides
         )

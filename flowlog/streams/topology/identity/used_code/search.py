@@ -23,7 +23,6 @@ from dataclasses import is_dataclass
 from enum import Enum
 from functools import cached_property, partial
 from inspect import ismodule
-from itertools import product
 from logging import Logger
 from operator import attrgetter, itemgetter
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType, NoneType
@@ -91,8 +90,8 @@ class CodeSearch:
         """By name, how to follow the members that no code has named so far."""
         self._prefixes: tuple[str, ...] = ()
         """How the names begin that the code computes for `getattr`."""
-        self._methods: list[tuple[str, list[str]]] = []
-        """The name of each class, and those of its methods."""
+        self._classes: list[tuple[str, bool, list[Member]]] = []
+        """For each: its name, whether it has source, and its members."""
 
     def add(self, value: object, name: str = "") -> None:
         """Follow any object. `name`: that under which it is used, if it has one."""
@@ -102,9 +101,8 @@ class CodeSearch:
     def add_given(self, given: object, left_out: object = None) -> str:
         """Follow what flowlog was given to call, and return the text of its outermost functions."""
         called = given.call if isinstance(given, Function) else given
-        return _library_text(called) + "".join(
-            sorted(set(self._follow_given(given, {id(left_out): left_out})))
-        )
+        texts = set(self._follow_given(given, met={id(left_out): left_out}))
+        return _library_text(called) + "".join(sorted(texts))
 
     def add_record_type(self, annotation: Any) -> None:
         """Follow a type of records or rows. All its fields count, because flowlog fills and stores them."""
@@ -123,9 +121,14 @@ class CodeSearch:
         """Follow all that has been added. More may be added afterwards."""
         while self._left:
             self._left.pop()()
-        for (name, methods), prefix in product(self._methods, self._prefixes):
-            # A new method is an edit if `getattr` may find it.
-            self.texts[name].add(repr([method for method in methods if method.startswith(prefix)]))
+        for name, has_source, members in self._classes:
+            listed = [member.name for member in members if self._matters_by_itself(member)]
+            self.texts[name].add(f"class with {listed}{'' if has_source else WITHOUT_SOURCE}")
+
+    def _matters_by_itself(self, member: Member) -> bool:
+        """Whether adding this member is an edit, although no other code changes."""
+        is_found = member.is_method and member.name.startswith(self._prefixes)
+        return member.is_hook or is_found or (member.overrides and member.name in self._named)
 
     def _later(self, follow: Callable[..., None], *arguments: object) -> None:
         self._left.append(partial(follow, *arguments))
@@ -317,9 +320,10 @@ class CodeSearch:
 
     def _follow_imported_name(self, name: str, statement: ast.AST, place: Place) -> None:
         for bound, module, variable in imports_of(statement, place.namespace):
-            if bound == name and module.partition(".")[0] in sys.stdlib_module_names:
-                self.texts[name].add(variable or module)
-            elif bound in (name, "*"):
+            is_standard = module.partition(".")[0] in sys.stdlib_module_names
+            if bound == name and (is_standard or variable not in ("", name)):
+                self.texts[name].add(variable or module)  # As for `from rates import LOW as RATE`.
+            if bound in (name, "*"):
                 imported = Imported(name, module, name if bound == "*" else variable)
                 self._follow_import(imported, is_source_only=place.is_source_only)
 
@@ -365,10 +369,7 @@ class CodeSearch:
         self, name: str, statements: Sequence[Place], cls: type | None, *, is_record: bool
     ) -> None:
         members = list(members_of(statements, cls, self._own))
-        # These run although no code names them, so adding one is an edit.
-        implicit = [member.name for member in members if member.is_hook or member.overrides]
-        self.texts[name].add(f"class with {implicit}{'' if statements else WITHOUT_SOURCE}")
-        self._methods.append((name, [member.name for member in members if member.is_method]))
+        self._classes.append((name, bool(statements), members))
         has_all_fields = is_record or (cls is not None and issubclass(cls, Enum))
         for member in members:
             follow = partial(self._follow_member, f"{name}.{member.name}", member)
