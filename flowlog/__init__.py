@@ -40,6 +40,7 @@ __all__ = [
     "StateMap",
     "Stream",
     "Table",
+    "TestDriver",
     "Tombstone",
     "Topic",
     "TopologyError",
@@ -161,6 +162,7 @@ if TYPE_CHECKING:
     from flowlog.streams.serdes.serde import float64 as float64
     from flowlog.streams.serdes.serde import int32 as int32
     from flowlog.streams.serdes.serde import int64 as int64
+    from flowlog.streams.testing import TestDriver as TestDriver
     from flowlog.streams.windows.calendar import calendar as calendar
     from flowlog.streams.windows.emit import changes as changes
     from flowlog.streams.windows.emit import every as every
@@ -204,6 +206,7 @@ _HOMES = {
     "StateMap": "streams.functions.context",
     "Stream": "streams.api.stream",
     "Table": "streams.api.table",
+    "TestDriver": "streams.testing",
     "Tombstone": "streams.records",
     "Topic": "streams.api.stream",
     "TopologyError": "streams.errors",

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from flowlog.streams.api.stream import Stream
     from flowlog.streams.api.table import Table
-    from flowlog.streams.testing import TopologyTestDriver
+    from flowlog.streams.testing import TestDriver
 
     from .opening import Connecting
     from .summary import RunSummary
@@ -184,16 +184,16 @@ class App(DeclaredApp):
         )
 
     @naming_platform()
-    def test(self, *, partitions: int = 1, resources: Fakes | None = None) -> TopologyTestDriver:
+    def test(self, *, partitions: int = 1, resources: Fakes | None = None) -> TestDriver:
         """Run the app without a broker: synchronous, with a clock that stands still.
 
         Args:
             partitions: the partition count of topics that do not specify one.
             resources: objects that replace resources, by function or name: `{http: fake}`.
         """
-        from flowlog.streams.testing import TopologyTestDriver
+        from flowlog.streams.testing import TestDriver
 
-        return TopologyTestDriver(self, partitions=partitions, resources=resources)
+        return TestDriver(self, partitions=partitions, resources=resources)
 
     @naming_platform()
     def run(

@@ -1,4 +1,4 @@
-"""`TopologyTestDriver`: an app without a broker, for tests.
+"""`TestDriver`: an app without a broker, for tests.
 
 It runs a worker's own loop, over in-memory topics. Every `send` is processed and committed
 before it returns; tests advance the clock themselves. `crash` loses what a killed process would
@@ -70,11 +70,10 @@ class _KeyedTable(Protocol[K, V]):
     def local(self) -> LocalView[K, V]: ...
 
 
-class TopologyTestDriver:
-    """A test driver that runs an app without a broker.
+class TestDriver:
+    """A test driver that runs an app without a broker, from `with app.test() as t:`."""
 
-    Use it as a context manager; see the module docstring.
-    """
+    __test__ = False  # pytest collects the classes whose names begin with "Test".
 
     def __init__(
         self,
@@ -610,6 +609,10 @@ class TopologyTestDriver:
     def _work(self) -> None:
         if not self._waits:
             self._worker.run(commit=not self._holds)
+
+
+TopologyTestDriver = TestDriver
+"""The name of the class in releases up to 0.5.0."""
 
 
 def _topic_of(table: Table[K, V] | GlobalTable[K, V]) -> Topic[K, V]:

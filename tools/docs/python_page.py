@@ -55,7 +55,7 @@ REACHED: Final = {
     "streams.api.table": ("TableFunction", "WindowedTableFunction"),
     "streams.connection.ranking_feed": ("RankingFeed",),
     "streams.queries.reading": ("Scan", "LocalView", "LocalWindows"),
-    "streams.testing": ("TopologyTestDriver", "Record"),
+    "streams.testing": ("Record",),
     "testing.connectors.checks": ("ConnectorReport",),
     "testing.broker_process": ("BrokerProcess",),
     "testing.cluster_process": ("ClusterProcess",),
