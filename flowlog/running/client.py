@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from flowlog.base.extras import require
-from flowlog.errors import ConfigError
+from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.api.event_sourcing import TIMEOUT, Aggregate
 from flowlog.streams.api.indexes import Index, Ranking
 from flowlog.streams.api.stream import Topic
-from flowlog.streams.api.table import Table, WindowedTable
+from flowlog.streams.api.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.connection.calls import catching_up
-from flowlog.streams.connection.catching_up import CatchUp
 from flowlog.streams.connection.commands import Outcome, commands_of
 from flowlog.streams.connection.connection import Connection
 from flowlog.streams.connection.feeds import BlockingFeed
 from flowlog.streams.connection.forgetting import forget
 from flowlog.streams.connection.kafka import KafkaConnection
+from flowlog.streams.connection.live_catch_up import LiveCatchUp
 from flowlog.streams.connection.ranking_feed import RankingFeed
 from flowlog.streams.connection.records import Record, Sent
 from flowlog.streams.connection.sending import encode_record, send_record
@@ -26,10 +27,22 @@ from flowlog.streams.connection.sources import TableChanges, TopicRecords
 from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.queries.event_history import HistoryEntry
+from flowlog.streams.queries.live_tables import LiveTables
 from flowlog.streams.queries.local import QueryService
-from flowlog.streams.queries.reading import WAIT, Reader, Scan, listed_keys, read_options
+from flowlog.streams.queries.reading import (
+    WAIT,
+    Answer,
+    Reader,
+    Scan,
+    Window,
+    listed_keys,
+    naming_versions,
+    read_options,
+    warn_if_incomplete,
+)
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.queries.texts import Time
+from flowlog.streams.queries.version_tables import VersionSwitchedError
 from flowlog.streams.records import Headers, Tombstone, Windowed
 from flowlog.streams.runnable import check_part
 
@@ -54,6 +67,7 @@ class Client:
         self._app = app
         self._connection = connection
 
+    @overload
     def send(
         self,
         topic: Topic[K, V],
@@ -62,16 +76,33 @@ class Client:
         key: K | None = None,
         timestamp: int | datetime | None = None,
         headers: Headers | None = None,
+    ) -> Sent: ...
+    @overload
+    def send(
+        self,
+        topic: Table[K, V] | GlobalTable[K, V],
+        value: V | type[Tombstone] | None,
+        *,
+        key: K | None = None,
+        timestamp: int | datetime | None = None,
+        headers: Headers | None = None,
+    ) -> Sent: ...
+    def send(
+        self,
+        topic: Topic[K, V] | Table[K, V] | GlobalTable[K, V],
+        value: V | type[Tombstone] | None,
+        *,
+        key: K | None = None,
+        timestamp: int | datetime | None = None,
+        headers: Headers | None = None,
     ) -> Sent:
-        """Send one record; see `Topic.send`."""
-        if isinstance(topic, Table):
-            raise ConfigError(
-                f"{topic!r} is not a topic of {self._app.name}",
-                hint='send to the topic that the table reads, which is app.topics["NAME"]',
-            )
-        self._check(topic, Topic, "a topic")
-        record = encode_record(topic, value, key, timestamp, headers)
-        return send_record(self._connection, topic, record).result()
+        """Send one record to a topic, or to the topic of a table; see `Topic.send` and `Table.send`."""
+        self._check(topic, Topic | Table | GlobalTable, "a topic")
+        target = topic if isinstance(topic, Topic) else topic._source_topic()
+        if value is None and target is not topic:
+            value = Tombstone
+        record = encode_record(target, value, key, timestamp, headers)
+        return send_record(self._connection, target, record).result()
 
     def forget(
         self,
@@ -89,7 +120,7 @@ class Client:
         self._connection.check_open()
         timeout_s = to_ms(timeout) / 1000
         if isinstance(self._connection, KafkaConnection):
-            wait = CatchUp(self._connection, self._queries(), timeout_s, sinks=sinks)
+            wait = LiveCatchUp(self._connection, self._queries(), timeout_s, sinks=sinks)
             with catching_up(wait) as done:
                 done.result()
 
@@ -112,10 +143,15 @@ class Client:
         version: int | None = None,
     ) -> V | None:
         """Read a key's row or state; see `Table.get` and `Aggregate.get`."""
+        if isinstance(table, WindowedTable):
+            raise ConfigError(
+                f"{table!r} is not an aggregate, or a table without windows, of {self._app.name}",
+                hint="client.windows(table, key) reads a key's windows",
+            )
         self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
         if isinstance(table, Aggregate):
             calls = commands_of(self._connection, table._node)
-            state: V = calls.get(key, at, version, self._queries)
+            state: V = calls.get(key, at, version, self._queries())
             return state
         if at is not None or version is not None:
             raise ConfigError("a table has only its latest rows", hint="leave out at= and version=")
@@ -149,10 +185,133 @@ class Client:
         reader = Reader[K, V](table._as_node(), self._queries())
         return reader.values(listed_keys(keys), read_options(wait, stale_ok))
 
-    def find(self, index: Index[K, V], *values: object, **options: Any) -> Scan[tuple[K, V]]:
-        """Keys and rows, for a `for` loop; it takes the arguments of `Index.find`."""
+    @overload
+    def ask(
+        self, table: Table[K, V], key: K, *, stale_ok: bool = False, wait: Duration = WAIT
+    ) -> Answer[V | None]: ...
+    @overload
+    def ask(
+        self,
+        table: WindowedTable[K, V],
+        key: K,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        limit: int | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> Answer[list[Window[V]]]: ...
+    def ask(
+        self,
+        table: Table[K, V] | WindowedTable[K, V],
+        key: K,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        limit: int | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> Answer[Any]:
+        """Like `get` or `windows`, with where the answer comes from; see `Table.ask`."""
+        reader, options = self._reader(table), read_options(wait, stale_ok)
+        if isinstance(table, WindowedTable):
+            return reader.windows(reader.query(key, since, until), options, limit)
+        _refuse_options_of_windows(table, since=since, until=until, limit=limit)
+        return reader.ask(key, options)
+
+    def windows(
+        self,
+        table: WindowedTable[K, V],
+        key: K,
+        *,
+        since: Time | None = None,
+        until: Time | None = None,
+        limit: int | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> list[Window[V]]:
+        """Read a key's windows; see `WindowedTable.windows`."""
+        self._check(table, WindowedTable, "a table with windows")
+        answer = self.ask(
+            table, key, since=since, until=until, limit=limit, stale_ok=stale_ok, wait=wait
+        )
+        warn_if_incomplete(table.name, answer.complete_since)
+        return answer.value
+
+    @overload
+    def scan(
+        self,
+        table: Table[K, V],
+        prefix: str | bytes = "",
+        *,
+        from_key: K | None = None,
+        to_key: K | None = None,
+        limit: int | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> Scan[tuple[K, V]]: ...
+    @overload
+    def scan(
+        self,
+        table: WindowedTable[K, V],
+        prefix: str | bytes = "",
+        *,
+        from_key: K | None = None,
+        to_key: K | None = None,
+        since: Time | None = None,
+        until: Time | None = None,
+        limit: int | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> Scan[tuple[K, Window[V]]]: ...
+    def scan(
+        self,
+        table: Table[K, V] | WindowedTable[K, V],
+        prefix: str | bytes = "",
+        *,
+        from_key: K | None = None,
+        to_key: K | None = None,
+        since: Time | None = None,
+        until: Time | None = None,
+        limit: int | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> Scan[tuple[K, Any]]:
+        """Keys and rows, for a `for` loop; see `Table.scan` and `WindowedTable.scan`."""
+        reader = self._reader(table)
+        if isinstance(table, Table):
+            _refuse_options_of_windows(table, since=since, until=until)
+        query = reader.range_query(prefix, from_key, to_key, since, until)
+        return reader.scan(query, read_options(wait, stale_ok), limit)
+
+    def find(
+        self,
+        index: Index[K, V],
+        *values: object,
+        from_value: object = None,
+        to_value: object = None,
+        descending: bool = False,
+        since: Time | None = None,
+        until: Time | None = None,
+        limit: int | None = None,
+        after: str | None = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> Scan[tuple[K, V]]:
+        """Keys and rows, for a `for` loop; see `Index.find`."""
         self._check(index, Index, "an index")
-        return index._through(self._queries).find(*values, **options)
+        return index._through(self._queries).find(
+            *values,
+            from_value=from_value,
+            to_value=to_value,
+            descending=descending,
+            since=since,
+            until=until,
+            limit=limit,
+            after=after,
+            stale_ok=stale_ok,
+            wait=wait,
+        )
 
     def top(
         self,
@@ -262,9 +421,11 @@ class Client:
 
         if isinstance(source, Topic):
             return read_topic(self._connection, source, since, until, skips=skip_invalid)
-        return read_table(
-            self._connection, self._queries(), source._as_node(), since, until, skips=skip_invalid
-        )
+        queries, node = self._queries(), source._as_node()
+        with naming_versions(queries, FlowlogError):
+            with suppress(VersionSwitchedError):  # The caller has seen no row yet.
+                return read_table(self._connection, queries, node, since, until, skips=skip_invalid)
+            return read_table(self._connection, queries, node, since, until, skips=skip_invalid)
 
     def to_polars(
         self,
@@ -292,6 +453,10 @@ class Client:
             lambda: self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
         )
 
+    def _reader(self, table: Table[K, V] | WindowedTable[K, V]) -> Reader[K, V]:
+        self._check(table, Table | WindowedTable, "a table")
+        return Reader(table._as_node(), self._queries())
+
     def _queries(self) -> QueryService:
         """The service that answers queries.
 
@@ -300,14 +465,21 @@ class Client:
         self._connection.check_open()
         own = self._connection.queries
         local: QueryService = getattr(self._app, "_query_service", None) or own
-        if not isinstance(own, RoutedTables):
+        if not isinstance(own, LiveTables):
             return local
         is_same = isinstance(local, RoutedTables) and local.bootstrap == own.bootstrap
-        return local if is_same else own
+        return local if is_same and not local.is_being_built() else own
 
     def _check(self, given: Any, kind: Any, what: str) -> None:
         self._connection.check_open()
         check_part(self._app, given, kind, what)
+
+
+def _refuse_options_of_windows(table: Table[Any, Any], **options: object) -> None:
+    if given := [f"{name}=" for name, value in options.items() if value is not None]:
+        raise ConfigError(
+            f"table {table.name} has no windows", hint=f"leave out {' and '.join(given)}"
+        )
 
 
 def as_polars(to_arrow: Callable[[], Any]) -> polars.DataFrame:

@@ -24,8 +24,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.config.sections import HttpSettings, WorkerSettings
 from flowlog.errors import FlowlogError
-from flowlog.streams.queries.client import QueryClient
-from flowlog.streams.queries.remote import RoutedTables
+from flowlog.streams.queries.live_tables import LiveTables
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.worker import DEFAULT_STATE_DIR, Worker
 
@@ -73,7 +72,7 @@ class Workers:
         except BaseException:
             self._stop()
             raise
-        app.set_query_service(RoutedTables(QueryClient(Cluster(settings), app.topology())))
+        app.set_query_service(LiveTables(Cluster(settings), app.topology()))
 
     def close(self) -> None:
         """Have the workers commit and exit. Safe to call twice.

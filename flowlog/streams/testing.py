@@ -13,7 +13,6 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
 
 from flowlog.errors import ConfigError
-from flowlog.streams.api.decorators import TopicTable
 from flowlog.streams.api.event_sourcing import TIMEOUT, Aggregate
 from flowlog.streams.api.indexes import Index, Ranking
 from flowlog.streams.api.table import GlobalTable, Table, WindowedTable
@@ -44,7 +43,6 @@ from .stored.dead_letters import Letter
 from .topology.analysis.history import history_topics
 from .topology.graph.connectors import DeclaredSink
 from .topology.graph.names import name_and_version
-from .topology.graph.nodes import GlobalTableNode, TableSourceNode
 from .topology.graph.nodes.cron import clock_stops
 from .topology.graph.resources import Fakes
 from .topology.graph.sink_rows import SupersededRowError, sink_decoder
@@ -134,7 +132,7 @@ class TestDriver:
             ProcessingError: a step raised and its policy is to stop.
         """
         if isinstance(topic, Table | GlobalTable):
-            topic = _topic_of(topic)
+            topic = topic._source_topic()
         elif isinstance(topic, str):
             topic = self._named(topic)
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
@@ -194,7 +192,7 @@ class TestDriver:
         version: int | None = None,
     ) -> V:
         """Like `Aggregate.get`."""
-        return aggregate._get(key, at, version)
+        return aggregate._getter(key, at, version)()
 
     def history(
         self, aggregate: Aggregate[K, Any], key: K, *, after: int = 0, limit: int | None = None
@@ -613,14 +611,3 @@ class TestDriver:
 
 TopologyTestDriver = TestDriver
 """The name of the class in releases up to 0.5.0."""
-
-
-def _topic_of(table: Table[K, V] | GlobalTable[K, V]) -> Topic[K, V]:
-    if isinstance(table, TopicTable):
-        return table._topic
-    node = table._as_node()
-    if not isinstance(node, TableSourceNode | GlobalTableNode):
-        raise ConfigError(
-            f"{table!r} is made by the app", hint="send to the topics that it is made from"
-        )
-    return node.topic

@@ -243,12 +243,12 @@ class DeclaredApp(TableMethods, JoinMethods):
 
         Raises:
             ClientError: TIMED_OUT; the message names the partitions that are behind.
-            StateError: another version of the app is live.
+            StateError: another version is live, and its workers run flowlog 0.5.0 or earlier.
         """
         from flowlog.streams.connection import calls
 
         calls.refuse_in_step("app.caught_up()", "it would wait for itself")
-        await calls.caught_up(self._connection(), self._queries(), timeout, sinks=sinks)
+        await calls.caught_up(self._connection(), self._live_queries(), timeout, sinks=sinks)
 
     async def forget(
         self,

@@ -17,6 +17,7 @@ from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.progress.horizon import LEADER_WAIT_MS, TimeRules
+from flowlog.streams.queries.in_step import THIS_THREAD, is_in_step
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.formats.binding import key_serde_in, value_serde_in
 from flowlog.streams.serdes.formats.link import RegistryLink
@@ -611,6 +612,14 @@ class AppCore:
             )
         connection.check_open()
         return connection.queries
+
+    def _live_queries(self) -> QueryService:
+        """Like `_queries`, but only its steps see the tables of a version that is being built here."""
+        queries = self._queries()
+        if queries.is_being_built() and not (is_in_step() or THIS_THREAD.runs_plain_steps):
+            connection = find_connection(self)
+            return queries if connection is None else connection.queries
+        return queries
 
     def _declared(self, source: str | Topic[Any, Any], key: Any, value: Any) -> Topic[Any, Any]:
         """The topic of a table; declare it if necessary."""

@@ -414,6 +414,9 @@ class TopicTable(Table[K, V]):
     def _as_node(self) -> StoreNode:
         return self._app._table_of(self._topic)
 
+    def _source_topic(self) -> Topic[K, V]:
+        return self._topic
+
     def __call__(
         self, function: Callable[Concatenate[S, V, P], S]
     ) -> TableFunction[Concatenate[S, V, P], S, K, S]:

@@ -20,6 +20,7 @@ from flowlog.streams.operators.event_sourcing.command_records import (
     command_headers,
 )
 from flowlog.streams.operators.event_sourcing.decider import Model
+from flowlog.streams.queries.local import QueryService
 from flowlog.streams.queries.reading import in_thread, listed_keys
 from flowlog.streams.queries.texts import Time
 from flowlog.streams.records import UNSET, Headers
@@ -296,13 +297,11 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
 
         A key without events has the first state. `at=` and `version=` read as `history` does.
         """
-        import anyio.to_thread
-
-        return await anyio.to_thread.run_sync(self._get, key, at, version, abandon_on_cancel=True)
+        return await in_thread(self._getter(key, at, version))
 
     async def get_many(self, keys: Iterable[K]) -> list[S]:
         """The current state of each key, in the order of the keys; see `Table.get_many`."""
-        return await in_thread(partial(self._states, listed_keys(keys)))
+        return await in_thread(partial(self._states, listed_keys(keys), self._app._live_queries()))
 
     async def history(
         self, key: K, *, after: int = 0, limit: int | None = None
@@ -319,7 +318,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
         from flowlog.base.awaiting import result_of
         from flowlog.base.background import in_background
 
-        entries = self._calls().history(key, self._app._queries(), after, limit)
+        entries = self._calls().history(key, self._app._live_queries(), after, limit)
 
         def some() -> list[HistoryEntry]:
             return list(islice(entries, ENTRIES_AT_A_TIME))
@@ -328,18 +327,19 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
             for entry in page:
                 yield entry
 
-    def _get(self, key: K, at: Time | None, version: int | None) -> S:
+    def _getter(self, key: K, at: Time | None, version: int | None) -> Callable[[], S]:
+        """A blocking `get`, which any thread may call in place of this one."""
         if at is None and version is None:
-            return self._states([key])[0]
-        state: S = self._calls().get(key, at, version, self._app._queries)
-        return state
+            queries = self._app._live_queries()
+            return lambda: self._states([key], queries)[0]
+        return partial(self._calls().get, key, at, version, self._app._live_queries())
 
-    def _states(self, keys: list[K]) -> list[S]:
+    def _states(self, keys: list[K], queries: QueryService) -> list[S]:
         from flowlog.streams.connection.commands import stored_states
 
         if find_connection(self._app) is None:  # in a step
-            return [state for _, state in stored_states(self._node, keys, self._app._queries())]
-        return self._calls().states(keys, self._app._queries())
+            return [state for _, state in stored_states(self._node, keys, queries)]
+        return self._calls().states(keys, queries)
 
     def _calls(self) -> Commands:
         from flowlog.streams.connection.commands import commands_of

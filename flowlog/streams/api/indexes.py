@@ -140,7 +140,7 @@ class _DeclaredIndex(Generic[K, R]):
 
     def __init__(self, app: AppCore, node: StoreNode, index: TableIndex) -> None:
         self._app, self._node, self._index = app, node, index
-        self._queries: Callable[[], QueryService] = app._queries
+        self._queries: Callable[[], QueryService] = app._live_queries
 
     @property
     def name(self) -> str:
@@ -240,8 +240,11 @@ class Ranking(_DeclaredIndex[K, R]):
         Raises:
             StateError: WINDOWS_EXPIRED, the window is past its retention; or as `Index.find`.
         """
-        options = read_options(wait, stale_ok)
-        return self._items(await in_thread(lambda: self._rows(group, at, options)))
+        options, queries = read_options(wait, stale_ok), self._queries()
+        bound = self._through(
+            lambda: queries
+        )  # Another thread would not know that it is in a step.
+        return bound._items(await in_thread(lambda: bound._rows(group, at, options)))
 
     def changes(self, *group: object, at: Time | None = None) -> RankingFeed[list[tuple[K, R]]]:
         """What `get` returns, at first and whenever it has changed: for `async for`."""
@@ -284,12 +287,11 @@ class Ranking(_DeclaredIndex[K, R]):
         timeout: Duration | None,
         connection: Connection | None,
     ) -> RankingFeed[list[tuple[K, R]]]:
-        from flowlog.streams.connection.feed_guard import FeedGuard
+        from flowlog.streams.connection.feed_guard import guard_of
         from flowlog.streams.connection.ranking_feed import RankingFeed
 
         read = partial(self._rows, group, at, ReadOptions(wait_s=0))
-        guard = None if connection is None else FeedGuard(connection, self._node)
-        return RankingFeed(read, self._items, timeout, guard)
+        return RankingFeed(read, self._items, timeout, guard_of(connection, self._node))
 
     def _rows(self, group: Sequence[object], at: Time | None, options: ReadOptions) -> list[Row]:
         reader = self._reader()

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar, overload
-
-from msgspec.structs import replace
 
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration
@@ -26,18 +25,21 @@ from flowlog.streams.queries.reading import (
     warn_if_incomplete,
 )
 from flowlog.streams.queries.texts import Time
-from flowlog.streams.records import UNSET, Windowed
+from flowlog.streams.records import UNSET, Headers, Tombstone, Windowed
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.graph.function_checks import check_returns
 from flowlog.streams.topology.graph.names import checked_name
 from flowlog.streams.topology.graph.nodes import (
     FoldNode,
     GlobalTableNode,
+    Node,
     StoreNode,
     TableJoinNode,
+    TableSourceNode,
     connect_join,
 )
 from flowlog.streams.topology.graph.table_rows import check_may_read
+from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 
 from .deprecated import open_windows_error, warn_deprecated
 from .indexes import Indexable
@@ -48,6 +50,7 @@ from .stream_steps import add_row_key, checked_predicate, default_name, read_map
 
 if TYPE_CHECKING:
     from flowlog.streams.connection.feeds import Feed
+    from flowlog.streams.connection.records import Sent
 
     from .app_core import AppCore
 
@@ -82,6 +85,9 @@ class _TableBase(StreamLike[K, V]):
         return self._node
 
     def _reader(self) -> Reader[Any, V]:
+        return Reader(self._as_node(), self._app._live_queries())
+
+    def _local_reader(self) -> Reader[Any, V]:
         return Reader(self._as_node(), self._app._queries())
 
     def changes(self, *, snapshot: bool = False) -> Feed[tuple[K, V | None]]:
@@ -123,6 +129,42 @@ class _TableBase(StreamLike[K, V]):
         self._app._changed()
 
 
+class TableOfTopic(Generic[K, V]):
+    """The base class that gives `Table` and `GlobalTable` the method `send`."""
+
+    _app: AppCore
+
+    def _as_node(self) -> Node:
+        raise NotImplementedError
+
+    async def send(
+        self,
+        value: V | type[Tombstone] | None,
+        *,
+        key: K | None = None,
+        timestamp: int | datetime | None = None,
+        headers: Headers | None = None,
+    ) -> Sent:
+        """Write a row to the topic that the table reads; see `Topic.send`. None deletes the key too.
+
+        Raises:
+            ConfigError: the app computes the table, or as `Topic.send`.
+        """
+        from flowlog.streams.connection import calls
+
+        calls.refuse_in_step("table.send()", "ctx.send() commits a record with the step's input")
+        topic, row = self._source_topic(), Tombstone if value is None else value
+        return await calls.send(self._app._connection(), topic, row, key, timestamp, headers)
+
+    def _source_topic(self) -> DeclaredTopic[K, V]:
+        node = self._as_node()
+        if not isinstance(node, TableSourceNode | GlobalTableNode):
+            raise ConfigError(
+                f"{self!r} is made by the app", hint="send to the topics that it is made from"
+            )
+        return node.topic
+
+
 class KeyedRows(Generic[K2, K, V]):
     """The base class for either side of a join of tables.
 
@@ -137,7 +179,7 @@ class GroupedRows(Stream[K2, V], KeyedRows[K2, K, V], Generic[K2, K, V]):
     """
 
 
-class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
+class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTopic[K, V]):
     """A table, which keeps a value per key. As a stream it emits every changed key once per commit.
 
     A topic's table emits every row instead, if a stream is joined with a table made of those rows.
@@ -259,7 +301,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
     @property
     def local(self) -> LocalView[K, V]:
         """The partitions in this process; see also `get`, which queries the owner."""
-        return LocalView(self._reader)
+        return LocalView(self._local_reader)
 
     async def get(self, key: K, *, stale_ok: bool = False, wait: Duration = WAIT) -> V | None:
         """The key's value, from whichever worker has it.
@@ -291,9 +333,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
     ) -> Answer[V | None]:
         """Like `get`, but also report where the value comes from and how stale it is."""
         reader = self._reader()
-        page = await reader.look_up(key, stale_ok=stale_ok, wait=wait)
-        value = reader.value(page.rows[0]) if page.rows else None
-        return Answer(value, page.partition, page.position, page.lag)
+        return reader.answer(await reader.look_up(key, stale_ok=stale_ok, wait=wait))
 
     def scan(
         self,
@@ -317,9 +357,8 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
             stale_ok, wait: as for `get`; `wait` applies to each unavailable partition.
         """
         reader = self._reader()
-        query = replace(reader.range_query(prefix, from_key, to_key), wanted_rows=limit)
-        rows = reader.queries.scan(query, read_options(wait, stale_ok))
-        return Scan(reader, rows, reader.item, limit)
+        query = reader.range_query(prefix, from_key, to_key)
+        return reader.scan(query, read_options(wait, stale_ok), limit)
 
 
 class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Generic[K, V]):
@@ -390,7 +429,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
     @property
     def local(self) -> LocalWindows[K, V]:
         """The partitions in this process."""
-        return LocalWindows(self._reader())
+        return LocalWindows(self._local_reader())
 
     def local_windows(self, key: K, *, since: Time | None = None) -> list[Window[V]]:
         """Deprecated: use `table.local.windows`."""
@@ -440,9 +479,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         """Like `windows`, but also report where they come from, and if any may be missing."""
         reader = self._reader()
         query = reader.query(key, since, until)
-        rows, page, since_ms = await reader.find(query, read_options(wait, stale_ok), limit)
-        windows = list(map(reader.window, rows))
-        return Answer(windows, page.partition, page.position, page.lag, since_ms)
+        return await in_thread(lambda: reader.windows(query, read_options(wait, stale_ok), limit))
 
     def scan(
         self,
@@ -463,8 +500,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         """
         reader = self._reader()
         query = reader.range_query(prefix, from_key, to_key, since, until)
-        rows = reader.queries.scan(query, read_options(wait, stale_ok))
-        return Scan(reader, rows, reader.window_item, limit)
+        return reader.scan(query, read_options(wait, stale_ok), limit)
 
 
 class TableFunction(Table[K, V], Generic[P, T, K, V]):
@@ -532,7 +568,7 @@ class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
         return self.__wrapped__(*args, **kwargs)
 
 
-class GlobalTable(Generic[K, V]):
+class GlobalTable(TableOfTopic[K, V]):
     """The latest value of each key of a topic, in the memory of every worker."""
 
     def __init__(self, app: AppCore, node: GlobalTableNode) -> None:

@@ -26,6 +26,7 @@ from .catching_up import CatchUp
 from .connection import Connection
 from .feeds import Feed
 from .kafka import KafkaConnection
+from .live_catch_up import LiveCatchUp
 from .records import Record, Sent
 from .sending import encode_record, send_record
 from .sources import TableChanges, TopicRecords
@@ -81,7 +82,7 @@ async def caught_up(
     """See `App.caught_up`."""
     timeout_s = to_ms(within) / 1000
     if isinstance(connection, KafkaConnection):  # A test has processed all that was sent.
-        with catching_up(CatchUp(connection, queries, timeout_s, sinks=sinks)) as done:
+        with catching_up(LiveCatchUp(connection, queries, timeout_s, sinks=sinks)) as done:
             await result_of(done)
 
 

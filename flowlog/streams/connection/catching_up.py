@@ -122,13 +122,17 @@ class CatchUp:
         done = in_background(self.run, "flowlog-catch-up")
         while not futures.wait([done], max(0, end_s + self._extra_s - time.monotonic())).done:
             if time.monotonic() >= end_s + self._extra_s:
-                raise ClientError(
-                    f"{self._topology.app} has not caught up in {self._timeout_s:g} s: waiting for"
-                    f" {self.waits_for}",
-                    code=TIMED_OUT,
-                    hint="is a worker running? flowlog doctor says what it waits for. To wait longer, pass timeout=",
-                )
+                raise self.timeout_error()
         done.result()
+
+    def timeout_error(self) -> ClientError:
+        """The error that names what is still missing."""
+        return ClientError(
+            f"{self._topology.app} has not caught up in {self._timeout_s:g} s: waiting for"
+            f" {self.waits_for}",
+            code=TIMED_OUT,
+            hint="is a worker running? flowlog doctor says what it waits for. To wait longer, pass timeout=",
+        )
 
     def run(self) -> None:
         """Return when the app has caught up, or soon after `cancelled` is set.

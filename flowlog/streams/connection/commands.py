@@ -10,14 +10,16 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from typing import Any, Final, Generic, TypeVar
 from uuid import uuid4
+
+import msgspec
 
 from flowlog.base.awaiting import result_of
 from flowlog.base.background import in_background, new_future
@@ -32,8 +34,9 @@ from flowlog.streams.errors import (
 from flowlog.streams.operators.event_sourcing import command_records as records
 from flowlog.streams.operators.event_sourcing import sealed_events as sealed
 from flowlog.streams.queries.event_history import EventHistory, HistoryEntry
+from flowlog.streams.queries.live_tables import LiveTables
 from flowlog.streams.queries.local import QueryService
-from flowlog.streams.queries.reading import WAIT, Reader, encode_key, read_options
+from flowlog.streams.queries.reading import WAIT, Reader, encode_key, naming_versions, read_options
 from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS
 from flowlog.streams.topology.graph.nodes import DeciderNode
@@ -51,6 +54,8 @@ STORE_WAIT_S: Final = 5.0
 STORE_CHECK_S: Final = 0.002
 ERASED_AFTER_S: Final = 0.05
 """If a store lacks a version for this long, the key may have been erased."""
+_UNREADABLE: Final = StateError, ValueError, msgspec.DecodeError
+"""The errors of an event that does not fit the code."""
 
 
 @dataclass(frozen=True)
@@ -95,6 +100,8 @@ class Commands:
             check=connection.check_open,
         )
         self._secrets = self._history.secrets
+        queries = connection.queries
+        self._live = queries if isinstance(queries, LiveTables) else None
 
     # Commands
 
@@ -113,36 +120,45 @@ class Commands:
     def execute(self, request: OutgoingRecord, timeout_s: float) -> Outcome[Any]:
         """See `Aggregate.execute`."""
         end_s = time.monotonic() + timeout_s
-        try:
-            self._follow().result(timeout_s)
-            answer = self._send(request).result(end_s - time.monotonic())
-        except OutcomeUnknown:  # It is a TimeoutError, and has a better reason.
-            raise
-        except TimeoutError:
-            raise self._unknown(request, timeout_s) from None
-        finally:
-            self._forget(request)
-        return self._outcome(answer) or self._outcome_from_events(answer)
+        with self._naming_versions():
+            with self._awaiting(request, timeout_s):
+                self._follow().result(timeout_s)
+                answer = self._send(request).result(end_s - time.monotonic())
+            return self._outcome_of_any_version(answer)
 
     async def execute_async(self, request: OutgoingRecord, timeout_s: float) -> Outcome[Any]:
         """See `Aggregate.execute`."""
         end_s = time.monotonic() + timeout_s
+        with self._naming_versions():
+            with self._awaiting(request, timeout_s):
+                await result_of(self._follow(), timeout_s)
+                for pinned in self._connection.starting_feeds():  # They get this command's changes.
+                    await result_of(pinned, end_s - time.monotonic())
+                answer = await result_of(self._send(request), end_s - time.monotonic())
+            is_own = self._live is None or self._live.versions.is_own_for_sure()
+            if is_own and (outcome := self._outcome(answer)) is not None:
+                return outcome
+            return await result_of(
+                in_background(partial(self._outcome_of_any_version, answer), "flowlog-history")
+            )
+
+    @contextmanager
+    def _awaiting(self, request: OutgoingRecord, timeout_s: float) -> Iterator[None]:
+        """The context in which a command is sent, and its outcome is waited for."""
+        if self._live is not None:
+            self._live.versions.last_known()  # The version log is read while the worker decides.
         try:
-            await result_of(self._follow(), timeout_s)
-            for pinned in self._connection.starting_feeds():  # They get this command's changes.
-                await result_of(pinned, end_s - time.monotonic())
-            answer = await result_of(self._send(request), end_s - time.monotonic())
+            yield
         except OutcomeUnknown:  # It is a TimeoutError, and has a better reason.
             raise
         except TimeoutError:
             raise self._unknown(request, timeout_s) from None
         finally:
             self._forget(request)
-        if (outcome := self._outcome(answer)) is not None:
-            return outcome
-        return await result_of(
-            in_background(partial(self._outcome_from_events, answer), "flowlog-history")
-        )
+
+    def _naming_versions(self) -> AbstractContextManager[None]:
+        """The live version may lack a command, or have events that this code does not know."""
+        return naming_versions(self._connection.queries, CommandError, OutcomeUnknown, *_UNREADABLE)
 
     def _follow(self) -> Future[object]:
         """Done when the outcomes are being read. After a failure the next call starts again."""
@@ -192,6 +208,13 @@ class Commands:
         key = self._node.state_key_serde.decode(request.key or b"")
         return OutcomeUnknown(f"{self._model.name} gave no outcome for {key!r} in {timeout_s:g} s")
 
+    def _outcome_of_any_version(self, answer: ReceivedRecord) -> Outcome[Any]:
+        """The outcome that an answer holds. If its state does not fit the code, the events give one."""
+        outcome = self._outcome(answer)
+        if outcome is None or (self._live and self._live.is_known_misfit(self._node.name)):
+            return self._outcome_from_events(answer)
+        return outcome
+
     def _outcome(self, answer: ReceivedRecord) -> Outcome[Any] | None:
         """The outcome that an answer holds.
 
@@ -219,7 +242,12 @@ class Commands:
 
     def _accepted(self, answer: ReceivedRecord, verdict: records.Verdict, state: S) -> Outcome[S]:
         decode = self._model.events.decode
-        events = [decode(value or b"") for name, value in answer.headers if name == records.EVENT]
+        stored = (value or b"" for name, value in answer.headers if name == records.EVENT)
+        try:
+            events = list(map(decode, stored))
+        except _UNREADABLE as error:
+            error.args = (f"the command was accepted, but its events cannot be read: {error}",)
+            raise
         return Outcome(events, verdict.version, state, verdict.repeated)
 
     def _note_version(self, key: bytes, era: int, version: int) -> None:
@@ -235,15 +263,14 @@ class Commands:
 
     # Reading
 
-    def get(
-        self, key: Any, at: Time | None, version: int | None, queries: Callable[[], QueryService]
-    ) -> Any:
+    def get(self, key: Any, at: Time | None, version: int | None, queries: QueryService) -> Any:
         """See `Aggregate.get`."""
         if at is None and version is None:
-            return self.state(key, queries())
+            return self.state(key, queries)
         at_ms = None if at is None else time_span(at, None, self._connection.now_ms())[0]
         wanted = self._key_bytes(key)
-        return self._history.state_at(wanted, queries(), at_ms=at_ms, version=version)[1]
+        with self._naming_versions():
+            return self._history.state_at(wanted, queries, at_ms=at_ms, version=version)[1]
 
     def states(self, keys: Sequence[Any], queries: QueryService) -> list[Any]:
         """Like `state` for each key. Only those whose store is behind are read one by one."""
@@ -277,7 +304,13 @@ class Commands:
         self, key: Any, queries: QueryService, after: int, limit: int | None
     ) -> Iterator[HistoryEntry]:
         """See `Aggregate.history`. It has at least the events of the outcomes so far."""
-        return self._history.entries(self._key_bytes(key), queries, after=after, limit=limit)
+        entries = self._history.entries(self._key_bytes(key), queries, after=after, limit=limit)
+
+        def with_versions() -> Iterator[HistoryEntry]:
+            with self._naming_versions():
+                yield from entries
+
+        return with_versions()
 
     def _key_bytes(self, key: Any) -> bytes:
         return encode_key(self._node, key)

@@ -72,6 +72,18 @@ class ChangeEvents:
         pipe.started.result()
         return _Events(connection, node, source, pipe, name).stream(has_snapshot=snapshot)
 
+    def shared_connection(self) -> Connection:
+        """The feeds' connection, for other long requests that must end with the server.
+
+        Raises:
+            NotHereError: the worker stops.
+        """
+        with self._lock:
+            if self._is_closed:
+                raise NotHereError("this worker is stopping")
+            connection = self._connection = self._connection or self._connect()
+            return connection
+
     def add(self, feed: RankingFeed[Any]) -> None:
         """Count a ranking's feed, and end it with the others. Raises NotHereError as `open`."""
         with self._lock:

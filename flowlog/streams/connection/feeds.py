@@ -58,6 +58,10 @@ class Source(Protocol):
     is_all_news: bool
     """Set before `start` if the feed has waited for that worker."""
 
+    def find_topic(self) -> str:
+        """Bring `topic` up to date before `start`, as a table's is that of the live version; may block."""
+        ...
+
     def start(self, connection: Connection) -> Start:
         """Where to read from; may block."""
         ...
@@ -139,8 +143,9 @@ class Pipe:
             self._fail(error)
 
     def _lacks_topic(self) -> bool:
+        topic = self._source.find_topic()
         try:
-            self._connection.identity(self._source.topic)
+            self._connection.identity(topic)
         except ClientError as error:
             if error.code != TOPIC_NOT_FOUND:
                 raise

@@ -12,6 +12,7 @@ from flowlog.streams.control.commands.driver import run_command
 from flowlog.streams.control.commands.forget.forget import prepare_forget
 from flowlog.streams.control.commands.forget.forget_plan import ForgetStep, plan_forget
 from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.errors import StateError
 from flowlog.streams.queries.reading import encode_key
 
 from .calls import catching_up
@@ -58,7 +59,16 @@ def forget(
 
     with connection.administering():
         plan = plan_forget(topology, text, lambda node: encode_key(node, key), names)
-        command = prepare_forget(admin, topology, plan, pause, progress.append)
+        try:
+            command = prepare_forget(admin, topology, plan, pause, progress.append)
+        except StateError as error:
+            if error.code not in ("APP_REPLACED", "APP_NOT_REBUILT"):
+                raise
+            raise StateError(
+                f"{error}, so this code cannot tell which tables have the key; nothing is erased",
+                code=error.code,
+                hint="call forget with the live version's code, or give that to flowlog app forget",
+            ) from None
         if not dry_run:
             run_command(command)
     if isinstance(connection, KafkaConnection) and not dry_run:

@@ -20,8 +20,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.checks.topics import prepare_declared_topics
-from flowlog.streams.queries.client import QueryClient
-from flowlog.streams.queries.remote import RoutedTables
+from flowlog.streams.queries.live_tables import LiveTables
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.web.kept_connections import KEPT_CONNECTIONS
@@ -53,8 +52,8 @@ class KafkaConnection(Connection):
         """
         settings = settings.pinned()
         self.cluster = Cluster(settings, retries_timeouts=True)
-        queries = RoutedTables(QueryClient(self.cluster, app.topology()))
-        super().__init__(app.topology(), queries, admin_of(self.cluster))
+        self.live_tables = LiveTables(self.cluster, app.topology())
+        super().__init__(app.topology(), self.live_tables, admin_of(self.cluster))
         self._identities: dict[str, TopicIdentity] = {}
         self._deleted: set[str] = set()
         self._find_declared_topics(app.partitions)

@@ -34,8 +34,8 @@ class RankingFeed(AsyncIterator[T], Iterator[T]):
     """A whole ranking, at first and whenever it has changed: for `async for`, or a blocking `for`.
 
     The ranking is read four times a second, and only while the loop waits. So a slow reader skips to
-    the latest ranking. The feed waits while a partition is unavailable. It raises `StateError` if a
-    migration or a rebuild has outdated the program's code.
+    the latest ranking. The feed waits while a partition is unavailable, and goes on after a rebuild.
+    It raises `StateError` if the rows no longer fit the program's code.
     """
 
     def __init__(
@@ -99,8 +99,7 @@ class RankingFeed(AsyncIterator[T], Iterator[T]):
             return self._read()
         except NotHereError as error:
             if self._guard is not None:
-                self._guard.check_version()
-                self._guard.check_types(waits=False)
+                self._guard.check_ranking()
             if time.monotonic() >= self._next_warning_s:  # A program's own logging has no limit.
                 self._next_warning_s = time.monotonic() + PERIOD_S
                 log.warning("the feed of a ranking waits: %s", error)

@@ -23,6 +23,7 @@ from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.records import Windowed
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.stored.changelog import INPUTS_KEY, MIXED_HEADER, SPLIT_HEADER, STALE_AFTER_MS
+from flowlog.streams.topology.graph.names import changelog_topic
 from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.windows.keys import split_span_store_key, split_store_key
@@ -31,7 +32,7 @@ from flowlog.streams.windows.pane_records import PaneRecords
 from flowlog.streams.windows.session_log import SessionRecords
 
 from .connection import Connection, Start
-from .feed_guard import FeedGuard
+from .feed_guard import guard_of
 from .feeds import Chunk
 from .following import Batch, Offsets
 from .records import Record
@@ -57,6 +58,9 @@ class TopicRecords:
             self._start = time_span(start, None, now_ms)[0]
         else:
             raise ConfigError(f"start={start!r}", hint='"now", "earliest", or a time such as "-1h"')
+
+    def find_topic(self) -> str:
+        return self.topic
 
     def start(self, connection: Connection) -> Start:
         return self._start
@@ -116,7 +120,8 @@ class TableChanges:
         is_in_worker: bool = False,
     ) -> None:
         """`after`: where an earlier feed has stopped. A worker has its own checks of its code."""
-        self._guard = None if is_in_worker or connection.is_test else FeedGuard(connection, node)
+        self._guard = None if is_in_worker else guard_of(connection, node)
+        self._version_note = connection.queries.version_note
         self.topic = connection.topology.changelog_of(node)
         self._node = node
         self._window = window_of(node)
@@ -136,9 +141,15 @@ class TableChanges:
         self._read: Offsets = {}
         self._is_mixed = False
         """Whether the snapshot's rows so far lie between two answers of a view."""
-        self._repeats = Repeats(self.topic, lambda parts: connection.offsets(parts, "now"))
+        self._repeats: Repeats
+
+    def find_topic(self) -> str:
+        if self._guard:
+            self.topic = changelog_topic(self._guard.find_live_version(), self._node.name)
+        return self.topic
 
     def start(self, connection: Connection) -> Start:
+        self._repeats = Repeats(self.topic, lambda parts: connection.offsets(parts, "now"))
         if self._guard:
             self._guard.check_start()
         self._ends = self._after or connection.offsets(connection.partitions([self.topic]), "now")
@@ -210,7 +221,7 @@ class TableChanges:
         except Exception as error:  # a serde may raise anything on invalid input
             raise StateError(
                 f"table {self._node.name} has a row that cannot be read, of key {record.key!r}:"
-                f" {error}",
+                f" {error}{self._version_note()}",
                 code="ROW_UNREADABLE",
                 hint="a producer wrote something else there; the feed goes on with the next row",
             ) from error

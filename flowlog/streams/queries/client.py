@@ -56,6 +56,9 @@ class QueryClient:
     def member_id(self) -> str:
         return ""
 
+    def query_refusal_reason(self) -> str | None:
+        return None
+
     def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
         return None
 

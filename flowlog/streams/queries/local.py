@@ -125,6 +125,14 @@ class QueryService(Protocol):
         """See `Topology.shows_answers`."""
         ...
 
+    def is_being_built(self) -> bool:
+        """Whether its tables are those of a version that is not live yet."""
+        ...
+
+    def version_note(self) -> str:
+        """The end of an error's message, which names both versions if the code is not the live one."""
+        ...
+
     def find_here(self, query: Query) -> Rows:
         """See `LocalTables.find_here`."""
         ...
@@ -176,6 +184,12 @@ class LocalTables:
     def shows_answers(self, table: str) -> bool:
         return self._host.topology.shows_answers(table)
 
+    def is_being_built(self) -> bool:
+        return False
+
+    def version_note(self) -> str:
+        return ""
+
     def find_here(self, query: Query) -> Rows:
         """All rows of one key, whose bytes are `query.from_key`.
 
@@ -194,9 +208,7 @@ class LocalTables:
 
     def ask_owner(self, table: str, key: bytes, options: ReadOptions) -> Future[Page | None]:
         """See `QueryService.ask_owner`. There is no other worker to ask."""
-        answer: Future[Page | None] = Future()
-        answer.set_result(None)
-        return answer
+        return no_answer()
 
     def find(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         """All rows of one key, from the worker that owns it.
@@ -332,11 +344,15 @@ class LocalTables:
         count = self._host.partition_count(sub_topology)
         places = self._places.get(table)
         if places is None or places.partition_count != count:
-            is_own = any(source.is_repartition for source in sub_topology.sources)
-            is_own = is_own and self._host.topology.partitioner_of(sub_topology) is partition_of
+            is_own = self._places_own_keys(sub_topology, table)
             places = self._places[table] = KeyPlaces(count, is_own=is_own)
         places.learn(partial(self._some_keys, sub_topology, node))
         return places.find(_partitioning_key(node, key))
+
+    def _places_own_keys(self, sub_topology: SubTopology, table: str) -> bool:
+        """Whether the app has chosen the partitions of the table's keys, with its usual partitioner."""
+        is_own = any(source.is_repartition for source in sub_topology.sources)
+        return is_own and self._host.topology.partitioner_of(sub_topology) is partition_of
 
     def _some_keys(self, sub_topology: SubTopology, node: StoreNode) -> Iterator[tuple[int, bytes]]:
         """Sample keys from each local partition; a key with several windows may repeat."""
@@ -345,6 +361,13 @@ class LocalTables:
                 with suppress(StoreClosedError):
                     for key in islice(node.keys_in(task.stores[node.name]), SAMPLE):
                         yield task.partition, _partitioning_key(node, key)
+
+
+def no_answer() -> Future[Page | None]:
+    """The result of an `ask_owner` that leaves the key to `find`."""
+    answer: Future[Page | None] = Future()
+    answer.set_result(None)
+    return answer
 
 
 def _partitioning_key(node: StoreNode, key: bytes) -> bytes:

@@ -30,7 +30,7 @@ def _look_up_in_one_answer(
 ) -> Iterator[Page]:
     result = queries.scan(Query(table, keys=sorted(set(keys)), are_keys_together=True), options)
     rows = {row.key: [row] for row in result}
-    [page] = result.pages.values()
+    page = next(iter(result.pages.values()))  # A switch of versions may bring more partitions.
     return (replace(page, rows=rows.get(key, [])) for key in keys)
 
 

@@ -92,9 +92,10 @@ class Rows(Iterator[Row]):
         if first is not None:
             self.pages[first.partition] = replace(first, rows=[])
         pieces = (self._rows_of(partition, after, first) for partition in partitions)
-        self._rows = merge(
-            *pieces, key=lambda placed_row: placed_row[0], reverse=query.is_descending
+        self.placed: Iterator[tuple[Cursor, Row]] = iter(
+            merge(*pieces, key=lambda placed_row: placed_row[0], reverse=query.is_descending)
         )
+        """The rows that are left, each with its cursor."""
 
     def __next__(self) -> Row:
         """The next row.
@@ -103,7 +104,7 @@ class Rows(Iterator[Row]):
             StateError: WINDOWS_EXPIRED, there are none and the time range is past the retention.
             TableMovingError: the snapshot of an index or a gathered view was lost between two pages.
         """
-        placed_row = next(self._rows, None)
+        placed_row = next(self.placed, None)
         if placed_row is not None:
             self.last, row = placed_row
             return row

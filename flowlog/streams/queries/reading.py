@@ -6,10 +6,10 @@ import logging
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
@@ -181,18 +181,32 @@ class Reader(Generic[K, V]):
         pages = look_up(self.queries, self.node.name, encoded, options)
         return [self.value(page.rows[0]) if page.rows else None for page in pages]
 
-    async def find(
-        self, query: Query, options: ReadOptions, limit: int | None = None
-    ) -> tuple[list[Row], Page, int | None]:
-        """The rows of a key, the page that tells where they came from, and `complete_since`."""
+    def answer(self, page: Page) -> Answer[V | None]:
+        """The value in the page of one key, and where it comes from."""
+        value = self.value(page.rows[0]) if page.rows else None
+        return Answer(value, page.partition, page.position, page.lag)
 
-        def find() -> tuple[list[Row], Page, int | None]:
-            result = self.queries.find(query, options)
-            rows = list(islice(result, limit))
-            [page] = result.pages.values()
-            return rows, page, result.complete_since_ms
+    def ask(self, key: K, options: ReadOptions) -> Answer[V | None]:
+        """Like `values` for one key, with where the value comes from. Blocks."""
+        [page] = look_up(self.queries, self.node.name, [encode_key(self.node, key)], options)
+        return self.answer(page)
 
-        return await in_thread(find)
+    def windows(
+        self, query: Query, options: ReadOptions, limit: int | None
+    ) -> Answer[list[Window[V]]]:
+        """The windows of one key, and where they come from. Blocks."""
+        rows = self.queries.find(query, options)
+        first = list(islice(rows, 1))  # Even without a row, that tells where the key is.
+        windows = list(map(self.window, islice(chain(first, rows), limit)))
+        [page] = rows.pages.values()
+        return Answer(windows, page.partition, page.position, page.lag, rows.complete_since_ms)
+
+    def scan(self, query: Query, options: ReadOptions, limit: int | None) -> Scan[tuple[K, Any]]:
+        """The keys of a `range_query`, each with its value or its window."""
+        if self.node.window is not None:
+            return Scan(self, self.queries.scan(query, options), self.window_item, limit)
+        rows = self.queries.scan(replace(query, wanted_rows=limit), options)
+        return Scan(self, rows, self.item, limit)
 
     def with_keys(self, rows: Iterable[Row]) -> Iterator[Row]:
         """Yield the rows whose keys can be decoded; warn about the first that cannot.
@@ -231,7 +245,8 @@ class Reader(Generic[K, V]):
             raise
         except Exception as error:  # a serde may raise anything on invalid input
             raise StateError(
-                f"table {self.node.name} has a row that cannot be read, of key {row.key!r}: {error}",
+                f"table {self.node.name} has a row that cannot be read, of key {row.key!r}:"
+                f" {error}{self.queries.version_note()}",
                 code="ROW_UNREADABLE",
                 hint="a producer wrote something else there: write or delete that key in its topic",
             ) from error
@@ -292,6 +307,17 @@ def _warning_if_incomplete(table: str, rows: Rows) -> Iterator[Row]:
     warn_if_incomplete(table, rows.complete_since_ms)
     yield from first
     yield from rows
+
+
+@contextmanager
+def naming_versions(queries: QueryService, *kinds: type[Exception]) -> Iterator[None]:
+    """Have errors of these kinds name both versions, if the code is not the live version's."""
+    try:
+        yield
+    except kinds as error:
+        if (note := queries.version_note()) and note.strip(" ()") not in str(error):
+            error.args = (f"{error}{note}",)
+        raise
 
 
 def read_options(wait: Duration, stale_ok: bool) -> ReadOptions:

@@ -6,7 +6,7 @@ While tasks move, a partition may have no owner; the query is then retried until
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache, partial
@@ -44,6 +44,9 @@ STANDBY_WAIT_S: Final = 1.0
 PATH: Final = "/v1/partitions"
 """The endpoint for queries between workers."""
 
+Types = frozenset[tuple[str, str]]
+"""See `row_types`."""
+
 
 class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
     """A query forwarded to another worker.
@@ -62,8 +65,8 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
     query: Query = msgspec.field(name="question")
     stale_ok: bool = False
     partition_count: int = 0
-    types: frozenset[tuple[str, str]] = frozenset()
-    retired: frozenset[tuple[str, str]] = frozenset()
+    types: Types = frozenset()
+    retired: Types = frozenset()
     keys: dict[int, list[bytes]] = {}
 
 
@@ -89,6 +92,10 @@ class QueryHost(TaskHost, Protocol):
         """This process's id in the app's group."""
         ...
 
+    def query_refusal_reason(self) -> str | None:
+        """Why its version serves no queries from outside the app; None if it is live."""
+        ...
+
     def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
         """A partition's local standby store, and its lag in changelog records."""
         ...
@@ -104,13 +111,18 @@ class RoutedTables(LocalTables):
     def __init__(self, worker: QueryHost) -> None:
         super().__init__(worker)
         self._worker = worker
-        self._types_of = cache(lambda node: (row_types(node), retired_types(node)))
+        self._types_of: Callable[[StoreNode], tuple[Types, Types]] = cache(
+            lambda node: (row_types(node), retired_types(node))
+        )
         self._shared_requests = SharedRequests(self._send_keys)
 
     @property
     def bootstrap(self) -> str:
         """The address of the cluster whose tables it reads."""
         return self._worker.owners.bootstrap
+
+    def is_being_built(self) -> bool:
+        return self._worker.query_refusal_reason() is not None
 
     def answer(self, request: Forwarded) -> Page:
         """Serve a query forwarded by another worker.
@@ -190,7 +202,7 @@ class RoutedTables(LocalTables):
             *self._types_of(node),
             keys=keys,
         )
-        answer = query_worker(self._worker.access, route.address, request, ATTEMPT_MIN_S)
+        answer = self._ask_worker(route.address, request, ATTEMPT_MIN_S)
         return answer.partitions if isinstance(answer, Page) else None
 
     def find(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
@@ -318,17 +330,30 @@ class RoutedTables(LocalTables):
             answer = owners.problem or "it is being read, restored or backfilled here"
         else:
             # An unresponsive owner may have lost the task: leave time for another lookup.
-            answer = query_worker(
-                self._worker.access, owner, request, max(ATTEMPT_MIN_S, left_s / 2)
-            )
-            answer = _checked_for_index(node, query, answer)
+            answer = self._ask_worker(owner, request, max(ATTEMPT_MIN_S, left_s / 2))
         if isinstance(answer, str) and options.stale_ok:
             for other in owners.addresses() - {owner, self._worker.own_address}:
-                standby_page = query_worker(self._worker.access, other, request, STANDBY_WAIT_S)
-                standby_page = _checked_for_index(node, query, standby_page)
+                standby_page = self._ask_worker(other, request, STANDBY_WAIT_S)
                 if isinstance(standby_page, Page):
                     return standby_page
         return answer
+
+    def _ask_worker(self, address: str, request: Forwarded, timeout_s: float) -> Page | str:
+        """A page from one worker, or the reason for failure."""
+        answer = query_worker(self._worker.access, address, request, timeout_s)
+        if isinstance(answer, str) or not request.query.index or answer.snapshot == "lost":
+            return answer
+        return self._checked_for_index(request.query, answer)
+
+    def _checked_for_index(self, query: Query, page: Page) -> Page | str:
+        """Another worker's page, or why it is no answer from the index that this process means."""
+        if page.index_failure:
+            raise index_failure(page.index_failure)
+        if not page.index_checksums:
+            return "its worker runs a release of flowlog without indexes"
+        if has_other_index(self.node(query.table)[1], query, page):
+            return f"its worker has another definition of index {query.index}"
+        return page
 
     def _unavailable_error(
         self, options: ReadOptions, query: Query, partition: int, reason: str
@@ -347,17 +372,10 @@ class RoutedTables(LocalTables):
         return self._worker.topic_id(sub_topology.sources[0].node.topic.name)
 
 
-def _checked_for_index(node: StoreNode, query: Query, answer: Page | str) -> Page | str:
-    """Another worker's page, or why it is no answer from the index that this process means."""
-    if isinstance(answer, str) or not query.index or answer.snapshot == "lost":
-        return answer
-    if answer.index_failure:
-        raise index_failure(answer.index_failure)
-    if not answer.index_checksums:
-        return "its worker runs a release of flowlog without indexes"
-    if any(map(is_other_code, answer.index_checksums, index_checksums(node.indexes[query.index]))):
-        return f"its worker has another definition of index {query.index}"
-    return answer
+def has_other_index(node: StoreNode, query: Query, page: Page) -> bool:
+    """Whether a page comes from an index with other fields or functions than the table has here."""
+    own = index_checksums(node.indexes[query.index])
+    return any(map(is_other_code, page.index_checksums, own))
 
 
 _encode = msgspec.msgpack.Encoder().encode

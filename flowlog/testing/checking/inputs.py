@@ -13,7 +13,6 @@ from flowlog.streams.api.table import GlobalTable, Table
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.ports import OutRow
 from flowlog.streams.records import Headers, Rec, Tombstone, rec, timestamp_ms_of
-from flowlog.streams.testing import _topic_of
 from flowlog.streams.topology.graph.nodes.cron import CronNode, clock_stops
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.passes.patterns import pattern_of
@@ -100,7 +99,7 @@ class Inputs:
 
     def _topic(self, topic: object) -> Topic[Any, Any]:
         if isinstance(topic, Table | GlobalTable):
-            topic = _topic_of(topic)
+            topic = topic._source_topic()
         name = topic.name if isinstance(topic, Topic) else topic
         topics = {external.name: external for external in self._topology.external_topics}
         if isinstance(name, str) and (declared := topics.get(name)):

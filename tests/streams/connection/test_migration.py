@@ -66,5 +66,3 @@ def test_a_feed_ends_rather_than_misread_rows_or_miss_a_switch(flowlog_broker, t
         VersionLog(two._connection.admin, new.name).append(Versions(number=1, live=2))
         with refused("APP_REPLACED"):
             next(feed)
-        with refused("APP_REPLACED"):
-            next(two.changes(cents.top(1, by="cents"), timeout="60s"))

@@ -215,15 +215,15 @@ def test_caught_up_follows_a_loop_and_waits_for_a_transaction(app, running, flow
             assert client.get(seen, "all") == count
 
 
-def test_caught_up_refuses_a_version_that_is_not_live(app, flowlog_broker):
+def test_caught_up_waits_for_the_live_version_and_names_both(app, flowlog_broker):
     from flowlog.streams.control.logs.app_logs import VersionLog
 
     app.topic(f"{app.name}-in", value=int).count(name="counts")
     with app.connect(flowlog_broker.bootstrap) as client:
         with closing(VersionLog(admin_of(app._connection().cluster), app.name)) as log:
             log.append(log.refresh().then(live=2))
-        with pytest.raises(FlowlogError, match="has taken over from version 1"):
-            client.caught_up()
+        with pytest.raises(FlowlogError, match=r"version 2 of .* is live, .* has version 1"):
+            client.caught_up(timeout="300ms")
 
 
 def test_a_worker_that_fails_ends_the_block_with_its_error(app, views, running):

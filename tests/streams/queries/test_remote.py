@@ -101,5 +101,6 @@ def idle_worker() -> Any:
         standby_of=lambda table, partition: None,
         own_address="here:3",
         access=None,
+        query_refusal_reason=lambda: None,
         owners=owners,
     )

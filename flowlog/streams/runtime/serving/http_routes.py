@@ -17,6 +17,7 @@
     GET /healthz, /readyz           200, or 503 with the reason
     POST /v1/batches/{table}        the rows that an SQL statement needs; not for other clients
     POST /v1/partitions             queries between workers, in msgpack; not for other clients
+    POST /v1/caught-up              the wait of `app.caught_up` for code of another version; not for other clients
 
 Any worker answers for all. A row has its key, `value` and `timestamp`; a window also has `start`,
 `end` and `closed`. A scan lists its rows in `entries`, a key of a windowed table in `windows`.
@@ -83,6 +84,7 @@ from flowlog.acls import Operation, Resource
 from flowlog.client.access.people import NeededRight
 from flowlog.client.errors import ClientError
 from flowlog.streams.activity import report
+from flowlog.streams.connection import live_catch_up
 from flowlog.streams.queries.remote import PATH, RoutedTables
 from flowlog.streams.runtime.connectors.endpoint import Endpoint
 from flowlog.web.gate import GatedRoute, any_login, filtered, refusal_of
@@ -129,6 +131,7 @@ def build_asgi(
             GatedRoute("/readyz", status.ready, any_login),
             GatedRoute("/v1/batches/{table}", routes.batches, of_table, ["POST"]),
             GatedRoute("/v1/lookups/{table}", routes.get_many, of_table, ["POST"]),
+            GatedRoute(live_catch_up.PATH, routes.catch_up, of_app, ["POST"]),
         ],
         exception_handlers={ClientError: _refuse_caller},
     )

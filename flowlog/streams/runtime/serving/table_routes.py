@@ -19,6 +19,8 @@ from flowlog.streams.activity.rights import (
     secrets_right,
     table_right,
 )
+from flowlog.streams.connection.kafka import KafkaConnection
+from flowlog.streams.connection.live_catch_up import CatchUpRequest, wait_for_client
 from flowlog.streams.connection.ranking_feed import RankingFeed
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.index_queries import find_rows
@@ -72,6 +74,7 @@ class TableRoutes:
         self._worker = worker
         self._tables = tables
         self._client_threads = QueryThreads(CLIENT_THREADS)
+        self._waiting_threads = QueryThreads(CLIENT_THREADS)
         self._workers = QueryThreads(WORKERS)
         self._history_of = cache(partial(HistoryAnswers, worker, tables))
 
@@ -335,6 +338,26 @@ class TableRoutes:
             return Response(msgspec.msgpack.encode(page), media_type="application/msgpack")
 
         return await self._workers.run(answer)
+
+    async def catch_up(self, request: Request) -> Response:
+        """Wait as `app.caught_up` does, for a client whose code has another version."""
+        if (body := await body_of(request)) is None:
+            return Response(TOO_LONG.format(BODY_BYTES_MAX), 400)
+        try:
+            asked = msgspec.json.decode(body, type=CatchUpRequest)
+        except (msgspec.DecodeError, RecursionError) as error:
+            return Response(f"another version of flowlog? {error}", 400)
+
+        def answer() -> Response:
+            assert self._events is not None
+            try:
+                connection = self._events.shared_connection()
+                assert isinstance(connection, KafkaConnection), connection
+                return json_answer(wait_for_client(connection, self._tables, asked))
+            except FlowlogError as error:
+                return Response(str(error), 503)
+
+        return await self._waiting_threads.run(answer)
 
     def _partitions_here(self, sub_topology: SubTopology) -> list[int]:
         running = list(self._worker.running().values())

@@ -89,9 +89,12 @@ def retyped_fields(before: TypeForm, now: TypeForm, *, may_narrow: bool = False)
             yield f"{place} changed from {_text(old)} to {_text(new)}"
 
 
-def misread_fields(before: TypeForm, now: TypeForm) -> Iterator[str]:
-    """Why values of the earlier type would fail as the new one, or get a default in place of their data."""
-    yield from retyped_fields(before, now)
+def misread_fields(before: TypeForm, now: TypeForm, *, may_narrow: bool = False) -> Iterator[str]:
+    """Why values of the earlier type would fail as the new one, or get a default in place of their data.
+
+    `may_narrow`: see `retyped_fields`.
+    """
+    yield from retyped_fields(before, now, may_narrow=may_narrow)
     read = {
         read_path for path, form in now.fields.items() for read_path in (path, *form.other_paths)
     }
