@@ -3,7 +3,7 @@
 import pickle
 import re
 import shlex
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from unittest.mock import MagicMock
 
 import msgspec
@@ -20,11 +20,12 @@ from flowlog.console.mount import serving
 from flowlog.registry.schemas import head_of
 from flowlog.registry.server.routes import _ROUTES
 from flowlog.running.workers import new_worker
+from flowlog.streams.connection.kafka import KafkaConnection
 from flowlog.streams.control.resources.app_acls import letter_acls
 from flowlog.streams.queries.query import key_query
 from flowlog.streams.queries.remote import Forwarded
 from flowlog.streams.runtime.serving.http_routes import build_asgi
-from tests.broker.gate.users import allow
+from tests.broker.gate.users import allow, deny
 from tests.console.guarded import FAILED, SCHEMA, SCRAM, guarded_shop
 from tests.console.world import write
 from tests.waiting import wait_until
@@ -450,3 +451,28 @@ def test_apps_and_consoles_reach_the_registry_with_the_clusters_settings(shop, m
     monkeypatch.setenv("FLOWLOG_REGISTRY_TOKEN", shop.token)
     with serving(shop.settings("nobody"), "127.0.0.1:0", mode="auto") as url:
         assert "counts-value" in shop.ask("admin", f"{url}/api/v1/schemas").text
+
+
+@thorough
+def test_a_service_reads_the_live_version_with_the_rights_of_grant_table(shop):
+    def connected(user, version):
+        app = fl.App("shop", version=version)
+        orders = app.topic("orders", value=str)
+        tables = orders.count(name="spent"), orders.count(name="visits")
+        connection = stack.enter_context(closing(KafkaConnection(app, shop.settings(user))))
+        return fl.Client(app, connection), *tables
+
+    with ExitStack() as stack:
+        client, spent, visits = connected("reader", version=2)
+        client.caught_up(sinks=False)
+        assert client.get(spent, "ann") == 4200
+        with pytest.raises(fl.FlowlogError, match="you may not read table visits"):
+            client.get(visits, "ann")
+
+        shop.add_user("blind", "spent")
+        shop.acls.add([deny("blind", Operation.ALL, Resource.TOPIC, "shop.versions")])
+        client, spent, _ = connected("blind", version=1)
+        assert client.get(spent, "ann") == 4200
+        client, spent, _ = connected("blind", version=2)
+        with pytest.raises(fl.NotHereError, match=r"the ACLs hide topic shop\.versions"):
+            client.get(spent, "ann", wait=0)

@@ -70,10 +70,16 @@ class LiveTables:
             try:
                 with naming_versions(self, NotHereError):
                     return read(self.tables_of(live), replace(options, waited_s=waited_s))
-            except FlowlogError:
+            except FlowlogError as error:
                 before, live = live, self.versions.current()
-                if live == before:
-                    raise
+                if live != before:
+                    continue
+                if self.versions.is_hidden and isinstance(error, NotHereError):
+                    error.add_note(
+                        f"the ACLs hide topic {self.versions.topic}, so this program cannot tell"
+                        " whether a rebuild has replaced its version; see flowlog acl grant-table"
+                    )
+                raise
 
     def is_known_misfit(self, table: str) -> bool:
         """Whether a worker of another, live version has the table with rows that do not fit the code."""

@@ -79,6 +79,8 @@ class VersionWatch:
     def __init__(self, admin: Admin, own_app: str) -> None:
         """`own_app`: the application id of the client's code."""
         self.own_app = own_app
+        self.is_hidden = False
+        """Whether the ACLs have hidden the version log from the last read."""
         self._name, self._own_version = name_and_version(own_app)
         self._log = _SwitchLog(admin, self._name, refuses_hidden=True)
         self._lock = threading.Lock()
@@ -120,6 +122,11 @@ class VersionWatch:
                 break
         return lease.live
 
+    @property
+    def topic(self) -> str:
+        """The name of the version log."""
+        return self._log.part.topic
+
     def both_versions(self, live: LiveVersion) -> str:
         """The part of an error that names the live version and the client's."""
         number = name_and_version(live.app)[1]
@@ -142,15 +149,15 @@ class VersionWatch:
         try:
             versions = self._log.refresh()
         except FlowlogError as error:
-            is_hidden = isinstance(error, ClientError) and error.code == NOT_ALLOWED
-            if not is_hidden:
+            self.is_hidden = isinstance(error, ClientError) and error.code == NOT_ALLOWED
+            if not self.is_hidden:
                 self._problem = str(error)
                 raise
             live = self._lease.live if self._lease else LiveVersion(self.own_app)
             self._lease = _Lease(live, started_s, HIDDEN_LEASE_S)
         else:
             live = LiveVersion(application_id(self._name, versions.live), self._log.switch_number)
-            self._lease = _Lease(live, started_s, _lease_s(versions))
+            self._lease, self.is_hidden = _Lease(live, started_s, _lease_s(versions)), False
         self._problem = ""
 
     def _warn(self, live: LiveVersion) -> None:

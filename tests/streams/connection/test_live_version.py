@@ -140,10 +140,22 @@ def shop(name, version):
     )
 
 
+def sales(name, version):
+    """A view that gets other SQL and a further column, and is partitioned only in version 1."""
+    app = fl.App(name, version=version, partitions=2)
+    orders = app.topic(f"{name}-orders", value=Order)
+    columns = "sum(amount) as total" if version == 1 else "sum(10 * amount) total, count(*) orders"
+    sql = f'select customer, {columns} from "{orders.name}" group by customer'
+    spent = app.view("spent", sql, partitioned=version == 1)
+    counts = orders.by("customer", name="by-customer").count(name="counts")
+    return SimpleNamespace(app=app, orders=orders, spent=spent, counts=counts)
+
+
 class Deployment:
     """Workers in threads, and a client of each version. Each has an app object of its own."""
 
-    def __init__(self, stack, bootstrap, folder):
+    def __init__(self, stack, bootstrap, folder, declare=shop):
+        self._declare = declare
         self.name, self.bootstrap = f"shop-{uuid4().hex[:8]}", bootstrap
         self._stack, self._folder = stack, folder
         self.admin = admin_of(Cluster(ClientSettings(bootstrap)))
@@ -152,12 +164,12 @@ class Deployment:
         self.old, self.new = self.connect(1), self.connect(2)
 
     def connect(self, version):
-        code = shop(self.name, version)
+        code = self._declare(self.name, version)
         code.client = self._stack.enter_context(code.app.connect(self.bootstrap))
         return code
 
     def start_worker(self, version):
-        code = shop(self.name, version)
+        code = self._declare(self.name, version)
         worker = RunningWorker(code.app, self.bootstrap, self._folder / uuid4().hex)
         self.workers[version], worker.code = worker, code
         worker.thread.start()  # A version that is being built does not get ready.
@@ -173,7 +185,7 @@ class Deployment:
                 self.start_worker(version)
             yield time.sleep
 
-        topology = shop(self.name, version).app.topology()
+        topology = self._declare(self.name, version).app.topology()
         rebuild = Rebuild(self.admin, topology, None, lambda _: None, **options)
         with rebuild.apply(rebuild.plan(), worker):
             pass
@@ -355,14 +367,33 @@ def test_a_scan_by_key_goes_on_after_the_switch_and_a_search_says_so(deployment)
         list(search)
 
 
+def test_a_client_reads_copied_and_recomputed_tables_after_a_rebuild_of_one(
+    flowlog_broker, tmp_path
+):
+    with ExitStack() as stack:
+        deployment = Deployment(stack, flowlog_broker.bootstrap, tmp_path, sales)
+        old = deployment.old
+        deployment.order("ada", 2)
+        old.client.caught_up()
+        deployment.change_to(2, tables=["spent"])
+        deployment.order("ada", 1)
+        old.client.caught_up()
+        assert old.client.get(old.counts, "ada") == 2
+        assert old.client.get_many(old.spent, ["ada", "bob"]) == [
+            {"customer": "ada", "total": 30},
+            None,
+        ]
+        with old.client.changes(old.counts, snapshot=True, timeout=WAIT) as feed:
+            assert next(feed) == ("ada", 2)
+
+
 def test_a_replaced_worker_that_hangs_is_not_believed(deployment):
     old, worker = deployment.old, deployment.workers[1]
     log, goes_on = VersionLog(deployment.admin, deployment.name), threading.Event()
     log.propose(log.refresh().then(next=2, step="handover", rebuild="by hand"))
-    wait_until(
-        lambda: old.client.get(old.spent, "ada") and not old.client._queries().versions._lease[2],
-        what="the client to see the handover",
-    )
+    watch = old.client._connection.live_tables.versions
+    wait_until(lambda: watch.current() and not watch.is_own_for_sure(), what="the lease's end")
+    assert old.client.get(old.spent, "ada") == Spent(3)
     guard = worker.worker._session.links.guard
     hangs = threading.Event()
     guard.poll = lambda: (hangs.set(), goes_on.wait())
