@@ -119,7 +119,7 @@ CASES = {
         "POST /v1/batches/{table}": (READER, BATCHES),
         "POST /v1/lookups/{table}": (READER, b'{"keys": ["ann"]}'),
         "POST /v1/partitions": (READER, FORWARDED),
-        "POST /v1/caught-up": (READER, b'{"app": "shop", "timeout_s": 0, "sinks": false}'),
+        "POST /v1/waits": (READER, b'{"app": "shop", "timeout_s": 0, "sinks": false}'),
     },
     "registry": {
         **{

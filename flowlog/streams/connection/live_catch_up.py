@@ -22,7 +22,7 @@ from flowlog.web.client import open_request
 from .catching_up import CatchUp
 from .kafka import KafkaConnection
 
-PATH: Final = "/v1/caught-up"
+PATH: Final = "/v1/waits"
 """The endpoint at which a worker waits for a client."""
 WAIT_MAX_S: Final = 86_400.0
 GRACE_S: Final = 15.0

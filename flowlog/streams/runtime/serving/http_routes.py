@@ -17,7 +17,7 @@
     GET /healthz, /readyz           200, or 503 with the reason
     POST /v1/batches/{table}        the rows that an SQL statement needs; not for other clients
     POST /v1/partitions             queries between workers, in msgpack; not for other clients
-    POST /v1/caught-up              the wait of `app.caught_up` for code of another version; not for other clients
+    POST /v1/waits                  the wait of `app.caught_up` for code of another version; not for other clients
 
 Any worker answers for all. A row has its key, `value` and `timestamp`; a window also has `start`,
 `end` and `closed`. A scan lists its rows in `entries`, a key of a windowed table in `windows`.
