@@ -381,11 +381,8 @@ def test_a_feed_that_waits_warns_once(monkeypatch, caplog):
     assert caplog.text.count("the feed of a ranking waits") == 1
 
 
-def test_a_client_that_sends_to_a_table_is_pointed_to_its_topic():
+def test_a_client_sends_to_the_table_of_a_topic():
     app, players = game()
     with app.test(), app.connect() as client:
-        with pytest.raises(ConfigError) as caught:
-            client.send(players, Player("Oslo"), key="a")
-        assert "app.topics[" in caught.value.hint
-        client.send(app.topics["players"], Player("Oslo"), key="a")
+        client.send(players, Player("Oslo"), key="a")
         assert client.get(players, "a") == Player("Oslo")

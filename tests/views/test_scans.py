@@ -20,7 +20,7 @@ from flowlog.streams.connection.following import Batch
 from flowlog.streams.connection.sources import TableChanges
 from flowlog.streams.errors import MixedAnswersError, TableMovingError
 from flowlog.streams.queries import local, open_reads, query
-from flowlog.streams.queries.local import ReadOptions
+from flowlog.streams.queries.local import LocalTables, ReadOptions
 from flowlog.streams.queries.query import Query, key_query
 from flowlog.streams.queries.reading import Reader
 from flowlog.streams.queries.row_filter import FilteredRead, RowFilter
@@ -249,7 +249,7 @@ def test_the_snapshot_of_a_feed_is_one_answer_whenever_the_feed_starts(changelog
     part, seen = Partition(CHANGELOG, 0), set()
     records = list(map(ReceivedRecord.of, messages))
     for end in (record.offset + 1 for record in records if record.headers):
-        connection = SimpleNamespace(topology=app.topology(), is_test=True)
+        connection = SimpleNamespace(topology=app.topology(), queries=LocalTables(None))
         connection.partitions = lambda topics: [part]
         connection.offsets = lambda parts, at, end=end: {part: end}
         for size in 1, 7:
