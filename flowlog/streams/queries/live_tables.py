@@ -8,17 +8,19 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from dataclasses import replace
 from itertools import chain, islice
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from msgspec import structs
 
 from flowlog.client.cluster import Cluster
 from flowlog.errors import FlowlogError
-from flowlog.streams.errors import NotHereError
+from flowlog.streams.errors import NotHereError, StateError
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
+from flowlog.web.client import AccessError
 
 from .client import QueryClient
+from .event_history import REFUSED_PAUSE_S
 from .local import ReadOptions, no_answer
 from .paging import Cursor, Rows
 from .query import Page, Query, Row
@@ -28,6 +30,9 @@ from .version_tables import OtherVersionTables, VersionSwitchedError, VersionTab
 from .version_watch import LiveVersion, VersionWatch
 
 T = TypeVar("T")
+
+PAUSE_FACTOR: Final = 20
+"""Checks of a worker that does not respond take at most a twentieth of a client's time."""
 
 Placed = Iterator[tuple[Cursor, Row]]
 Begin = Callable[[VersionTables, Query, ReadOptions], Rows]
@@ -46,6 +51,7 @@ class LiveTables:
         """It answers for this process, which has no tasks."""
         self._lock = threading.Lock()
         self._tables: VersionTables | None = None
+        self._next_fit_check_s = 0.0
 
     def tables_of(self, live: LiveVersion) -> VersionTables:
         """The query service for one version. It does not block."""
@@ -83,12 +89,20 @@ class LiveTables:
 
     def is_known_misfit(self, table: str) -> bool:
         """Whether a worker of another, live version has the table with rows that do not fit the code."""
+        started_s = time.monotonic()
+        if started_s < self._next_fit_check_s:
+            return False
         try:
             tables = self.tables_of(self.versions.current())
             if isinstance(tables, OtherVersionTables):
                 tables.listing_with(table, ReadOptions(wait_s=0))
-        except FlowlogError as error:
+        except StateError as error:
             return error.code == "STATE_TYPE_CHANGED"
+        except FlowlogError as error:
+            # A program that only sends commands may have no way to the workers' ports.
+            spent_s = time.monotonic() - started_s
+            pause_s = REFUSED_PAUSE_S if isinstance(error, AccessError) else PAUSE_FACTOR * spent_s
+            self._next_fit_check_s = time.monotonic() + pause_s
         return False
 
     def version_note(self) -> str:

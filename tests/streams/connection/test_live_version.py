@@ -16,8 +16,10 @@ from flowlog.client.settings import ClientSettings
 from flowlog.streams.connection import live_catch_up
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.queries import version_tables
 from flowlog.streams.queries.query import PAGE_ROWS
 from flowlog.streams.transports.direct.transport import admin_of
+from flowlog.web.client import AccessError
 from tests.e2e.running_worker import RunningWorker
 from tests.waiting import stretched, wait_until
 
@@ -345,6 +347,22 @@ def test_writes_are_read_back_with_the_code_of_either_version(deployment):
     new.client.execute(new.balances, "ada", Close())
     with pytest.raises(ValueError, match=r"'Closed'.*version 2 of .* this code has version 1"):
         list(old.client.history(old.balances, "ada"))
+
+
+def test_commands_do_not_keep_asking_a_worker_that_refuses_the_client(deployment, monkeypatch):
+    new, asked = deployment.new, []
+
+    def refuse(*arguments):
+        asked.append(arguments)
+        raise AccessError("it needs a token", code="AUTH_FAILED")
+
+    monkeypatch.setattr(version_tables, "fetch_listing", refuse)
+    assert [new.client.execute(new.balances, "ada", Deposit(1)).state for _ in range(3)] == [
+        1,
+        2,
+        3,
+    ]
+    assert len(asked) == 1
 
 
 def test_a_scan_by_key_goes_on_after_the_switch_and_a_search_says_so(deployment):
