@@ -44,6 +44,10 @@ def python_names(imports):
             continue
         found[f"{module}.{name}"] = _signature(value)
         classes += [value] if inspect.isclass(value) else _returned_classes(value)
+        if inspect.isclass(value) and value.__name__ != name:  # an earlier name of the class
+            found |= {
+                f"{name}.{key}": _signature(member) for key, member in _members(value).items()
+            }
     seen = set()
     while classes:
         cls = classes.pop()

@@ -23,6 +23,8 @@ HARMLESS = {
     r"Cluster\.wait: (doing|action)": "only flowlog.client has the futures that it takes",
     r"flowlog topics .*: is at most 10000": "no cluster has that many brokers or new partitions",
     r"Topology\.hop_counts: is gone": "an undocumented step of planning a task's waits",
+    r"Client\.find: \*options is gone": "it names each option that it has passed on",
+    r"TopologyTestDriver\.\(is a TopologyTestDriver\)": "that is another name of fl.TestDriver",
 }
 """Differences that break no program, with the reason."""
 
@@ -33,6 +35,7 @@ _REWORDED = {
 _RETRIES_WITH_STATE = {
     "(app_services and test_mistakes_are_reported_when_the_step_is_declared)": "asserts a refusal",
 }
+_SEND_TO_TABLE = {"test_a_client_that_sends_to_a_table_is_pointed": "asserts a refusal"}
 OUTDATED_TESTS = {
     "f987fd9": {
         "test_a_topic_is_a_table_of_its_latest_values": "asserts that there is no changelog",
@@ -55,12 +58,14 @@ OUTDATED_TESTS = {
         **_RETRIES_WITH_STATE,
     },
     "2c315a43": {
+        **_SEND_TO_TABLE,
         **_RETRIES_WITH_STATE,
         **_REWORDED,
         "test_a_computed_table_has_no_history": "asserts a refusal",
         "test_a_sum_of_rows_does_not_lose_small_floats": "patches an internal function",
     },
     "c0eaebdb": {
+        **_SEND_TO_TABLE,
         **_RETRIES_WITH_STATE,
         **_REWORDED,
         "test_a_sum_of_rows_does_not_lose_small_floats": "patches an internal function",
@@ -68,7 +73,8 @@ OUTDATED_TESTS = {
         "test_a_list_is_not_read_from_its_start_again": "asserts the size of an internal cache",
         "(test_mistakes_are_refused_at_the_declaration and takes and fl.agg)": "asserts a refusal",
     },
-    "591d001a": _RETRIES_WITH_STATE,
+    "591d001a": _RETRIES_WITH_STATE | _SEND_TO_TABLE,
+    "ebe4f5be": _SEND_TO_TABLE,
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
 
