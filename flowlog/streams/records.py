@@ -18,6 +18,7 @@ log: Final = logging.getLogger("flowlog.streams")
 
 K = TypeVar("K")
 V = TypeVar("V")
+V_co = TypeVar("V_co", covariant=True)
 
 Headers = Sequence[tuple[str, bytes | None]]
 
@@ -41,12 +42,14 @@ class Tombstone:
     """
 
 
-class Rec(Generic[K, V]):
+class Rec(Generic[K, V_co]):
     """A value together with the key, timestamp or headers that a function wants to set."""
 
     __slots__ = ("headers", "key", "timestamp_ms", "value")
 
-    def __init__(self, value: V, key: K, timestamp_ms: int | None, headers: Headers | None) -> None:
+    def __init__(
+        self, value: V_co, key: K, timestamp_ms: int | None, headers: Headers | None
+    ) -> None:
         self.value = value
         self.key = key
         self.timestamp_ms = timestamp_ms

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import os
+from dataclasses import dataclass
 from pathlib import Path
+from typing import get_args
 
 import pytest
 from mypy import api
+
+import flowlog as fl
 
 HERE = Path(__file__).parent
 
 PROGRAMS = [
     *(HERE.parents[1] / "examples").glob("*.py"),
     HERE.parents[1] / "examples/enrich_orders/enrich.py",
-    HERE / "typed_example.py",
+    *HERE.glob("typed_*.py"),
 ]
 MISTAKES = """
 import flowlog as fl
@@ -75,3 +79,35 @@ def test_mistakes_are_found_before_anything_runs(mypy_cache: Path, tmp_path: Pat
     found = {text[number - 1].strip() for number in lines}
     assert {"@app.stream(names)", "right.to(numbers)", "@app.table(names)"} <= found
     assert any("name.nothing" in line for line in found)
+
+
+@dataclass
+class Add:
+    amount: int
+
+
+def test_annotations_with_and_without_the_optional_types_work_at_run_time() -> None:
+    app = fl.App("annotated")
+    sums = app.aggregate("sums", state=int)
+
+    @sums.command
+    def add(total: int, command: Add) -> Add:
+        return command
+
+    @sums.event
+    def added(total: int, event: Add) -> int:
+        return total + event.amount
+
+    @app.stream(sums.events, to="keys")
+    def keys(event: Add, ctx: fl.Ctx[str]) -> str:
+        return ctx.key
+
+    @app.table(sums.events)
+    def last_key(key: str, event: Add, ctx: fl.Ctx[str] | None = None) -> str:
+        return ctx.key
+
+    with app.test() as t:
+        t.execute(sums, "ada", Add(1))
+        assert [record.value for record in t.read("keys")] == [t.table(last_key)["ada"]] == ["ada"]
+    assert get_args(fl.Aggregate[str, int]) == (str, int)
+    assert get_args(fl.Aggregate[str, int, Add, Add]) == (str, int, Add, Add)

@@ -23,6 +23,7 @@ from .decorators import (
     BatchDecorator,
     StreamDecorator,
 )
+from .result_types import Written
 from .stream import Output, StreamLike
 
 if TYPE_CHECKING:
@@ -46,7 +47,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         self,
         source: StreamLike[K, V],
         *more: StreamLike[K, V],
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         ttl: Duration | None = None,
         on_error: OnError | None = None,
@@ -56,13 +57,13 @@ class DeclaredApp(TableMethods, JoinMethods):
         retry: Retry | None = None,
         timeout: Duration | None = None,
         rate: str | None = None,
-    ) -> StreamDecorator[K, V]: ...
+    ) -> StreamDecorator[K, V, Written]: ...
     @overload
     def stream(
         self,
         source: str,
         *more: str,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         ttl: Duration | None = None,
         on_error: OnError | None = None,
@@ -72,7 +73,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         retry: Retry | None = None,
         timeout: Duration | None = None,
         rate: str | None = None,
-    ) -> StreamDecorator[str, Any]: ...
+    ) -> StreamDecorator[str, Any, Written]: ...
     @overload
     def stream(
         self,
@@ -80,7 +81,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         *more: StreamLike[K, V],
         batch: int,
         within: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         concurrency: int | None = None,
@@ -89,7 +90,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         retry: Retry | None = None,
         timeout: Duration | None = None,
         rate: str | None = None,
-    ) -> BatchDecorator[K, V]: ...
+    ) -> BatchDecorator[K, V, Written]: ...
     @overload
     def stream(
         self,
@@ -97,7 +98,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         *more: str,
         batch: int,
         within: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         concurrency: int | None = None,
@@ -106,7 +107,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         retry: Retry | None = None,
         timeout: Duration | None = None,
         rate: str | None = None,
-    ) -> BatchDecorator[str, Any]: ...
+    ) -> BatchDecorator[str, Any, Written]: ...
     def stream(
         self,
         source: str | StreamLike[Any, Any],
@@ -202,10 +203,10 @@ class DeclaredApp(TableMethods, JoinMethods):
         expression: str,
         *,
         tz: str = "UTC",
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> CronDecorator:
+    ) -> CronDecorator[Written]:
         """Decorate a function that is called on a schedule, by one of the app's workers.
 
         It takes no value, and may be a generator or an `async def`. Its results are a stream; each

@@ -13,6 +13,7 @@ from flowlog.streams.operators.rows import How
 
 from .app_core import AppCore
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
+from .result_types import Written
 from .row_joins import RowJoinDecorator, joins_rows
 from .selectors import Fields, Selector
 from .stream import Output, StreamLike, Topic
@@ -36,11 +37,11 @@ class JoinMethods(AppCore):
         right: Table[K, W],
         *,
         how: Literal["inner"] = "inner",
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> TableJoinDecorator[K, V, W]: ...
+    ) -> TableJoinDecorator[K, V, W, Written]: ...
     @overload
     def join(  # type: ignore[overload-overlap]
         self,
@@ -48,11 +49,11 @@ class JoinMethods(AppCore):
         right: Table[K, W],
         *,
         how: Literal["left"],
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> TableJoinDecorator[K, V, W | None]: ...
+    ) -> TableJoinDecorator[K, V, W | None, Written]: ...
     @overload
     def join(  # type: ignore[overload-overlap]
         self,
@@ -60,11 +61,11 @@ class JoinMethods(AppCore):
         right: Table[K, W],
         *,
         how: Literal["outer"],
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> TableJoinDecorator[K, V | None, W | None]: ...
+    ) -> TableJoinDecorator[K, V | None, W | None, Written]: ...
     @overload
     def join(  # type: ignore[overload-overlap]
         self,
@@ -73,11 +74,11 @@ class JoinMethods(AppCore):
         *,
         on: Fields | Callable[[V], K2 | None],
         how: Literal["inner"] = "inner",
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> TableJoinDecorator[K, V, W]: ...
+    ) -> TableJoinDecorator[K, V, W, Written]: ...
     @overload
     def join(
         self,
@@ -86,11 +87,11 @@ class JoinMethods(AppCore):
         *,
         fk: Fields | Callable[[V], K2 | None],
         how: Literal["inner"] = "inner",
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> TableJoinDecorator[K, V, W]: ...
+    ) -> TableJoinDecorator[K, V, W, Written]: ...
     @overload
     def join(  # type: ignore[overload-overlap]
         self,
@@ -99,11 +100,11 @@ class JoinMethods(AppCore):
         *,
         on: Fields | Callable[[V], K2 | None],
         how: Literal["left"],
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> TableJoinDecorator[K, V, W | None]: ...
+    ) -> TableJoinDecorator[K, V, W | None, Written]: ...
     @overload
     def join(
         self,
@@ -112,11 +113,11 @@ class JoinMethods(AppCore):
         *,
         fk: Fields | Callable[[V], K2 | None],
         how: Literal["left"],
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> TableJoinDecorator[K, V, W | None]: ...
+    ) -> TableJoinDecorator[K, V, W | None, Written]: ...
     @overload
     def join(
         self,
@@ -124,11 +125,11 @@ class JoinMethods(AppCore):
         right: KeyedRows[J, K2, W],
         *,
         how: Literal["inner"] = "inner",
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> RowJoinDecorator[tuple[K, K2], [V, W]]: ...
+    ) -> RowJoinDecorator[tuple[K, K2], [V, W], Written]: ...
     @overload
     def join(
         self,
@@ -136,11 +137,11 @@ class JoinMethods(AppCore):
         right: KeyedRows[J, K2, W],
         *,
         how: Literal["left"],
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> RowJoinDecorator[tuple[K, K2 | None], [V, W | None]]: ...
+    ) -> RowJoinDecorator[tuple[K, K2 | None], [V, W | None], Written]: ...
     @overload
     def join(
         self,
@@ -148,11 +149,11 @@ class JoinMethods(AppCore):
         right: KeyedRows[J, K2, W],
         *,
         how: Literal["outer"],
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> RowJoinDecorator[tuple[K | None, K2 | None], [V | None, W | None]]: ...
+    ) -> RowJoinDecorator[tuple[K | None, K2 | None], [V | None, W | None], Written]: ...
     @overload
     def join(
         self,
@@ -160,11 +161,11 @@ class JoinMethods(AppCore):
         right: KeyedRows[J, K2, W],
         *,
         how: Literal["semi", "anti"],
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> RowJoinDecorator[K, [V]]: ...
+    ) -> RowJoinDecorator[K, [V], Written]: ...
     @overload
     def join(
         self,
@@ -176,10 +177,10 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K, V, W]: ...
+    ) -> JoinDecorator[K, V, W, Written]: ...
     @overload
     def join(
         self,
@@ -191,10 +192,10 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K, V, W | None]: ...
+    ) -> JoinDecorator[K, V, W | None, Written]: ...
     @overload
     def join(
         self,
@@ -204,10 +205,10 @@ class JoinMethods(AppCore):
         on: Fields | Callable[[V], K2 | None],
         how: Literal["inner"] = "inner",
         history: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K, V, W]: ...
+    ) -> JoinDecorator[K, V, W, Written]: ...
     @overload
     def join(
         self,
@@ -217,10 +218,10 @@ class JoinMethods(AppCore):
         on: Fields | Callable[[V], K2 | None],
         how: Literal["left"],
         history: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K, V, W | None]: ...
+    ) -> JoinDecorator[K, V, W | None, Written]: ...
     @overload
     def join(
         self,
@@ -228,10 +229,10 @@ class JoinMethods(AppCore):
         right: GlobalTable[K2, W],
         *,
         history: Duration,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K, V, Mapping[K2, W]]: ...
+    ) -> JoinDecorator[K, V, Mapping[K2, W], Written]: ...
     @overload
     def join(
         self,
@@ -243,10 +244,10 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K, V, W]: ...
+    ) -> JoinDecorator[K, V, W, Written]: ...
     @overload
     def join(
         self,
@@ -258,10 +259,10 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K, V, W | None]: ...
+    ) -> JoinDecorator[K, V, W | None, Written]: ...
     @overload
     def join(
         self,
@@ -273,10 +274,10 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K, V | None, W | None]: ...
+    ) -> JoinDecorator[K, V | None, W | None, Written]: ...
     @overload
     def join(
         self,
@@ -289,10 +290,10 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K2, V, W]: ...
+    ) -> JoinDecorator[K2, V, W, Written]: ...
     @overload
     def join(
         self,
@@ -305,10 +306,10 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K2, V, W | None]: ...
+    ) -> JoinDecorator[K2, V, W | None, Written]: ...
     @overload
     def join(
         self,
@@ -321,10 +322,10 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K2, V, W]: ...
+    ) -> JoinDecorator[K2, V, W, Written]: ...
     @overload
     def join(
         self,
@@ -337,10 +338,10 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K2, V, W | None]: ...
+    ) -> JoinDecorator[K2, V, W | None, Written]: ...
     @overload
     def join(
         self,
@@ -353,10 +354,10 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: Output | None = None,
+        to: Output[Written] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
-    ) -> JoinDecorator[K2, V | None, W | None]: ...
+    ) -> JoinDecorator[K2, V | None, W | None, Written]: ...
     def join(
         self,
         left: Any,

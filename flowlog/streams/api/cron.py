@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
@@ -34,6 +34,7 @@ from flowlog.streams.topology.graph.names import (
 )
 from flowlog.streams.topology.graph.nodes.cron import CronNode
 
+from .result_types import Fitting, StepResult, Written
 from .stream import Output, Stream, StreamFunction
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ K = TypeVar("K")
 R = TypeVar("R")
 
 
-class CronDecorator:
+class CronDecorator(Generic[Written]):
     """The decorator of `app.cron(expression)`, which makes a function a scheduled step."""
 
     def __init__(
@@ -66,26 +67,28 @@ class CronDecorator:
     # An `fl.Rec` is also a value, so order matters: the first matching overload wins.
     @overload
     def __call__(  # type: ignore[overload-overlap]
-        self, function: Callable[P, Iterator[Rec[K, R]]]
+        self, function: Fitting[P, Iterator[Rec[K, R]], P, StepResult[Written]]
     ) -> StreamFunction[P, Iterator[Rec[K, R]], K, R]: ...
     @overload
     def __call__(
-        self, function: Callable[P, Iterator[R]]
+        self, function: Fitting[P, Iterator[R], P, StepResult[Written]]
     ) -> StreamFunction[P, Iterator[R], str, R]: ...
     @overload
     def __call__(  # type: ignore[overload-overlap]
-        self, function: Callable[P, Awaitable[Rec[K, R] | None]]
+        self, function: Fitting[P, Awaitable[Rec[K, R] | None], P, StepResult[Written]]
     ) -> StreamFunction[P, Awaitable[Rec[K, R] | None], K, R]: ...
     @overload
     def __call__(
-        self, function: Callable[P, Awaitable[R | None]]
+        self, function: Fitting[P, Awaitable[R | None], P, StepResult[Written]]
     ) -> StreamFunction[P, Awaitable[R | None], str, R]: ...
     @overload
     def __call__(  # type: ignore[overload-overlap]
-        self, function: Callable[P, Rec[K, R] | None]
+        self, function: Fitting[P, Rec[K, R] | None, P, StepResult[Written]]
     ) -> StreamFunction[P, Rec[K, R] | None, K, R]: ...
     @overload
-    def __call__(self, function: Callable[P, R | None]) -> StreamFunction[P, R | None, str, R]: ...
+    def __call__(
+        self, function: Fitting[P, R | None, P, StepResult[Written]]
+    ) -> StreamFunction[P, R | None, str, R]: ...
     def __call__(self, function: Callable[..., Any]) -> StreamFunction[..., Any, Any, Any]:
         """Add the cron.
 

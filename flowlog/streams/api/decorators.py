@@ -77,6 +77,7 @@ from flowlog.streams.windows.kinds import (
 
 from .deprecated import replace_with_key_node, warn_deprecated
 from .frame_steps import Frame, frame_step, takes_frame
+from .result_types import BatchResult, Cached, Returning, StepResult, Written
 from .row_steps import regrouped
 from .selectors import Selector
 from .stream import Output, Stream, StreamFunction, StreamLike, Topic, written_to
@@ -92,9 +93,10 @@ K2 = TypeVar("K2")
 V = TypeVar("V")
 R = TypeVar("R")
 S = TypeVar("S")
+Written_contra = TypeVar("Written_contra", contravariant=True)
 
 
-class StreamDecorator(Generic[K, V]):
+class StreamDecorator(Generic[K, V, Written]):
     """The decorator of `app.stream(source)`, which makes a function a step."""
 
     def __init__(
@@ -117,32 +119,39 @@ class StreamDecorator(Generic[K, V]):
 
     @overload
     def __call__(
-        self, function: Callable[Concatenate[V, P], Iterator[Rec[K2, R]]]
+        self, function: Returning[Concatenate[V, P], Iterator[Rec[K2, R]], StepResult[Written]]
     ) -> StreamFunction[Concatenate[V, P], Iterator[Rec[K2, R]], K2, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[V, P], Iterator[R]]
+        self, function: Returning[Concatenate[V, P], Iterator[R], StepResult[Written]]
     ) -> StreamFunction[Concatenate[V, P], Iterator[R], K, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[V, P], Awaitable[Rec[K2, R] | None]]
+        self,
+        function: Returning[Concatenate[V, P], Awaitable[Rec[K2, R] | None], StepResult[Written]],
     ) -> StreamFunction[Concatenate[V, P], Awaitable[Rec[K2, R] | None], K2, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[V, P], Awaitable[R | None]]
+        self, function: Returning[Concatenate[V, P], Awaitable[R | None], StepResult[Written]]
     ) -> StreamFunction[Concatenate[V, P], Awaitable[R | None], K, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[V, P], Rec[K2, R] | type[Tombstone] | None]
+        self,
+        function: Returning[
+            Concatenate[V, P], Rec[K2, R] | type[Tombstone] | None, StepResult[Written]
+        ],
     ) -> StreamFunction[Concatenate[V, P], Rec[K2, R] | type[Tombstone] | None, K2, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[V, P], R | type[Tombstone] | None]
+        self,
+        function: Returning[Concatenate[V, P], R | type[Tombstone] | None, StepResult[Written]],
     ) -> StreamFunction[Concatenate[V, P], R | type[Tombstone] | None, K, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[F, P], R]
+        self, function: Returning[Concatenate[F, P], R, object]
     ) -> StreamFunction[Concatenate[F, P], R, Any, Any]: ...
+    @overload
+    def __call__(self, function: Cached) -> StreamFunction[..., Any, Any, Any]: ...
     def __call__(self, function: Callable[..., Any]) -> StreamFunction[..., Any, Any, Any]:
         """Add the step.
 
@@ -273,34 +282,49 @@ class StreamDecorator(Generic[K, V]):
             )
 
 
-class BatchDecorator(Protocol[K, V]):
+class BatchDecorator(Protocol[K, V, Written_contra]):
     """A `StreamDecorator` with `batch=`, as type checkers see it."""
 
     @overload
     def __call__(
-        self, function: Callable[Concatenate[Batch[V], P], Awaitable[None]]
+        self,
+        function: Returning[Concatenate[Batch[V], P], Awaitable[None], BatchResult[Written_contra]],
     ) -> StreamFunction[Concatenate[Batch[V], P], Awaitable[None], K, None]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[Batch[V], P], Awaitable[Iterable[Rec[K2, R] | None]]]
+        self,
+        function: Returning[
+            Concatenate[Batch[V], P],
+            Awaitable[Iterable[Rec[K2, R] | None]],
+            BatchResult[Written_contra],
+        ],
     ) -> StreamFunction[
         Concatenate[Batch[V], P], Awaitable[Iterable[Rec[K2, R] | None]], K2, R
     ]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[Batch[V], P], Awaitable[Iterable[R | None]]]
+        self,
+        function: Returning[
+            Concatenate[Batch[V], P], Awaitable[Iterable[R | None]], BatchResult[Written_contra]
+        ],
     ) -> StreamFunction[Concatenate[Batch[V], P], Awaitable[Iterable[R | None]], K, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[Batch[V], P], Iterable[Rec[K2, R] | None]]
+        self,
+        function: Returning[
+            Concatenate[Batch[V], P], Iterable[Rec[K2, R] | None], BatchResult[Written_contra]
+        ],
     ) -> StreamFunction[Concatenate[Batch[V], P], Iterable[Rec[K2, R] | None], K2, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[Batch[V], P], Iterable[R | None]]
+        self,
+        function: Returning[
+            Concatenate[Batch[V], P], Iterable[R | None], BatchResult[Written_contra]
+        ],
     ) -> StreamFunction[Concatenate[Batch[V], P], Iterable[R | None], K, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[Batch[V], P], None]
+        self, function: Returning[Concatenate[Batch[V], P], None, BatchResult[Written_contra]]
     ) -> StreamFunction[Concatenate[Batch[V], P], None, K, None]: ...
 
 

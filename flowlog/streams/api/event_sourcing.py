@@ -7,7 +7,8 @@ import typing
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.streams.connection.attached import find_connection
@@ -47,6 +48,7 @@ from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 
 from .decorators import first_state
 from .indexes import Indexable
+from .result_types import Fitting
 from .stream import Stream, Topic
 from .table import Table
 
@@ -59,6 +61,16 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 S = TypeVar("S")
 F = TypeVar("F", bound=Callable[..., Any])
+P = ParamSpec("P")
+R = TypeVar("R")
+
+if TYPE_CHECKING:  # Before Python 3.13, only type checkers know defaults.
+    import typing_extensions
+
+    C = typing_extensions.TypeVar("C", default=Any)
+    E = typing_extensions.TypeVar("E", default=Any)
+else:
+    C, E = TypeVar("C"), TypeVar("E")
 
 EVENTS_CONFIG: Final = {
     "cleanup.policy": "delete",
@@ -78,14 +90,20 @@ KEPT_MIN_MS: Final = 7 * DAY_MS
 """Commands and outcomes are kept at least this long, for workers that are down."""
 
 
-class Aggregate(Indexable[K, S, S], Generic[K, S]):
+class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
     """A state per key that only events change. Make one with `app.aggregate`.
+
+    To have a type checker check its commands and events too, annotate the variable:
+    `fl.Aggregate[str, Account, Deposit | Withdraw, Deposited | Withdrawn]`.
 
     Attributes:
         events: the stream of its events, for projections and process managers.
         commands: the topic of its commands, to `send` one without waiting for the outcome. Steps
             use `ctx.execute` instead.
     """
+
+    if not TYPE_CHECKING:  # `Generic` would refuse `Aggregate[K, S]`, for lack of the defaults.
+        __class_getitem__ = classmethod(GenericAlias)
 
     def __init__(
         self,
@@ -143,8 +161,8 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
             ids=CommandIdsNode(name=f"{name}-ids"),
             skips_failures=app.on_error != STOP,
         )
-        self.events: Stream[K, Any] = Stream(app, self._node)
-        self.commands: Topic[K, Any] = self._add_topics(partitions, events_config)
+        self.events: Stream[K, E] = Stream(app, self._node)
+        self.commands: Topic[K, C] = self._add_topics(partitions, events_config)
         self._commands_of_steps = DeclaredTopic[K, Any](
             topics.commands, key_serde=key_serde, value_serde=self.commands.value_serde
         )
@@ -203,7 +221,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
 
     # Declaring
 
-    def command(self, function: F) -> F:
+    def command(self, function: Fitting[P, R, [S, Any], E | Iterable[E] | None]) -> Callable[P, R]:
         """Decorate `(state, command) -> events`; the annotation of `command` chooses it.
 
         It returns one event, a list of them or None, or yields them. It refuses by raising
@@ -217,7 +235,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
         self._app._changed()
         return function
 
-    def event(self, function: F) -> F:
+    def event(self, function: Fitting[P, R, [S, Any], S]) -> Callable[P, R]:
         """Decorate `(state, event) -> state`; the annotation of `event` chooses it.
 
         It runs for new events and in every replay, so it must depend on nothing else.
@@ -264,7 +282,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
     async def execute(
         self,
         key: K,
-        command: object,
+        command: C,
         *,
         id: str | None = None,
         expected_version: int | None = None,

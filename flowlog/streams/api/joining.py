@@ -57,6 +57,7 @@ from flowlog.streams.windows.kinds import SpanWindow, have_same_bounds
 
 from . import join_kinds
 from .decorators import known_value_serde, late_topic, result_serde
+from .result_types import Cached, Returning, StepResult, Value, Written
 from .selectors import Selector, check_field, function_of
 from .stream import Output, StreamFunction, StreamLike, Topic, written_to
 from .table import GlobalTable, Table, TableFunction
@@ -244,7 +245,7 @@ def _why_no_versions(table: StoreNode) -> str:
     return "they are computed only once per commit"
 
 
-class JoinDecorator(Generic[K, A, B]):
+class JoinDecorator(Generic[K, A, B, Written]):
     """The decorator of `@app.join(stream, table)` and `@app.join(stream, stream, within=...)`.
 
     K is the type of the keys. A and B are those of the left and right values that the function gets.
@@ -264,20 +265,26 @@ class JoinDecorator(Generic[K, A, B]):
 
     @overload
     def __call__(
-        self, function: Callable[Concatenate[A, B, P], Iterator[R]]
+        self, function: Returning[Concatenate[A, B, P], Iterator[R], StepResult[Written]]
     ) -> StreamFunction[Concatenate[A, B, P], Iterator[R], K, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[A, B, P], Awaitable[R | None]]
+        self, function: Returning[Concatenate[A, B, P], Awaitable[R | None], StepResult[Written]]
     ) -> StreamFunction[Concatenate[A, B, P], Awaitable[R | None], K, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[A, B, P], Rec[K2, R] | type[Tombstone] | None]
+        self,
+        function: Returning[
+            Concatenate[A, B, P], Rec[K2, R] | type[Tombstone] | None, StepResult[Written]
+        ],
     ) -> StreamFunction[Concatenate[A, B, P], Rec[K2, R] | type[Tombstone] | None, K2, R]: ...
     @overload
     def __call__(
-        self, function: Callable[Concatenate[A, B, P], R | type[Tombstone] | None]
+        self,
+        function: Returning[Concatenate[A, B, P], R | type[Tombstone] | None, StepResult[Written]],
     ) -> StreamFunction[Concatenate[A, B, P], R | type[Tombstone] | None, K, R]: ...
+    @overload
+    def __call__(self, function: Cached) -> StreamFunction[..., Any, Any, Any]: ...
     def __call__(self, function: Callable[..., Any]) -> StreamFunction[..., Any, Any, Any]:
         """Add the join.
 
@@ -384,7 +391,7 @@ class JoinDecorator(Generic[K, A, B]):
         return node
 
 
-class TableJoinDecorator(Generic[K, A, B]):
+class TableJoinDecorator(Generic[K, A, B, Written]):
     """The decorator of `@app.join(table, table)`, by key or by a foreign key.
 
     K is the type of the keys. A and B are those of the left and right values that the function gets.
@@ -399,7 +406,7 @@ class TableJoinDecorator(Generic[K, A, B]):
         self._options = options
 
     def __call__(
-        self, function: Callable[[A, B], R | None]
+        self, function: Returning[[A, B], R | None, Value[Written]]
     ) -> TableFunction[[A, B], R | None, K, R]:
         """Add the table.
 

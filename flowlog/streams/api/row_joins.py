@@ -25,6 +25,7 @@ from flowlog.streams.topology.graph.nodes import Node, StoreNode, TableKeyNode
 from . import join_kinds, row_steps
 from .decorators import result_serde
 from .joining import JoinOptions, _check_keys
+from .result_types import Returning, Value, Written
 from .stream import StreamLike, written_to
 from .table import Table, TableFunction
 
@@ -49,7 +50,7 @@ def _has_rows(side: object) -> bool:
     return isinstance(side, StreamLike) and isinstance(side._as_node(), TableKeyNode)
 
 
-class RowJoinDecorator(Generic[K, P]):
+class RowJoinDecorator(Generic[K, P, Written]):
     """The decorator of `@app.join(table.by(...), table.by(...))`.
 
     K is the key type of the joined table, and P stands for the function's parameters.
@@ -76,7 +77,9 @@ class RowJoinDecorator(Generic[K, P]):
                     " for ever",
                 )
 
-    def __call__(self, function: Callable[P, R | None]) -> TableFunction[P, R | None, K, R]:
+    def __call__(
+        self, function: Returning[P, R | None, Value[Written]]
+    ) -> TableFunction[P, R | None, K, R]:
         """Add the table.
 
         Raises:

@@ -18,6 +18,7 @@ from typing import (
     Self,
     TypeAlias,
     TypeVar,
+    cast,
     overload,
 )
 
@@ -44,6 +45,7 @@ from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind
 
 from .migrating import add_migration
+from .result_types import Written
 from .selectors import Fields, Selected
 from .stream_steps import (
     add_key,
@@ -64,6 +66,7 @@ if TYPE_CHECKING:
     from flowlog.streams.connection.feeds import Feed
     from flowlog.streams.connection.records import Record, Sent
     from flowlog.streams.connectors.protocols import Sink
+    from flowlog.streams.functions.context import TakesRecords
     from flowlog.streams.on_error import OnError
     from flowlog.streams.queries.texts import Time
     from flowlog.streams.records import Headers, Tombstone
@@ -79,7 +82,7 @@ V = TypeVar("V")
 R = TypeVar("R")
 S = TypeVar("S", bound="StreamLike[Any, Any]")
 
-Output: TypeAlias = "str | Topic[Any, Any] | Sink"
+Output: TypeAlias = "str | TakesRecords[Any, Written] | Sink"
 
 
 class StreamLike(Generic[K, V]):
@@ -572,6 +575,14 @@ class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
     def _as_node(self) -> SourceNode:
         return self._app._source_of(self)
 
+    if TYPE_CHECKING:  # For `TakesRecords`. A topic of dictionaries takes any class's JSON.
+
+        @overload
+        def _record(self: Topic[K, dict[Any, Any]], key: K, value: object) -> tuple[K, object]: ...
+        @overload
+        def _record(self, key: K, value: V) -> tuple[K, V]: ...
+        def _record(self, key: K, value: Any) -> tuple[K, Any]: ...
+
     async def send(
         self,
         value: V | type[Tombstone],
@@ -604,4 +615,4 @@ class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
 
 def written_to(step: S, output: Output | None) -> S:
     """Implement the `to=` of a decorator."""
-    return step if output is None else step.to(output)
+    return step if output is None else step.to(cast("str | Topic[Any, Any] | Sink", output))

@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Annotated, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    Any,
+    Generic,
+    NoReturn,
+    Protocol,
+    TypeAlias,
+    TypeVar,
+    overload,
+)
 
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.durations import Duration, to_ms
@@ -15,6 +25,7 @@ from flowlog.streams.records import (
     TIMESTAMP_MAX_MS,
     UNSET,
     Headers,
+    Tombstone,
     refuse_timestamp,
     timestamp_ms_of,
 )
@@ -24,6 +35,18 @@ from flowlog.streams.time_units import MODERN_MS, YEAR_MS, is_in_seconds
 T = TypeVar("T")
 K = TypeVar("K", str, int, bytes)
 V = TypeVar("V")
+Key = TypeVar("Key")
+Key_contra = TypeVar("Key_contra", contravariant=True)
+Value_contra = TypeVar("Value_contra", contravariant=True)
+
+if TYPE_CHECKING:  # Before Python 3.13, only type checkers know defaults.
+    import typing_extensions
+
+    # With a plain `Any` among its parameters, mypy would not infer the results of a step.
+    AnyKey: TypeAlias = Any
+    Key_co = typing_extensions.TypeVar("Key_co", covariant=True, default=AnyKey)
+else:
+    Key_co = TypeVar("Key_co", covariant=True)
 
 Send = Callable[[Any, Any, Any, int, "Headers | None", Any], Callable[[], None]]
 """Adds a record to a task's outputs: topic, key, value, time, headers and the source message.
@@ -38,8 +61,16 @@ class StepTimers(Protocol):
     def set(self, key: bytes, name: str, at_ms: int | None, every_ms: int) -> None: ...
 
 
-class TakesCommands(Protocol):
+class TakesRecords(Protocol[Key, V]):
+    """A topic, as the recipient of the records that `ctx.send` or `to=` writes."""
+
+    def _record(self, key: Key, value: V) -> tuple[Key, V]: ...
+
+
+class TakesCommands(Protocol[Key_contra, Value_contra]):
     """An event-sourced `app.aggregate`, as the recipient of the commands that `ctx.execute` sends."""
+
+    async def execute(self, key: Key_contra, command: Value_contra) -> object: ...
 
     def _command_record(
         self, id: str | None, expected_version: int | None
@@ -63,10 +94,11 @@ def _refuse_to_send(*_: Any) -> NoReturn:
     raise RuntimeError("ctx.send after its step has ended: await every task that sends")
 
 
-class Ctx:
+class Ctx(Generic[Key_co]):
     """A user function's context: the current record's metadata, and ways to send and set timers.
 
-    The object is reused for every record: do not keep it.
+    The object is reused for every record: do not keep it. `fl.Ctx[str]` tells a type checker the
+    type of `key`.
     """
 
     __slots__ = (
@@ -84,6 +116,12 @@ class Ctx:
 
     timestamp: int
     """The record's time in ms since 1970."""
+
+    if not TYPE_CHECKING:
+
+        def __class_getitem__(cls, key_type: object) -> type[Ctx]:
+            """Only type checkers use the key's type, so the annotation is the class itself."""
+            return cls
 
     def __init__(
         self,
@@ -133,9 +171,10 @@ class Ctx:
         return self._id or self._ids.id_of(self._message, self._key, self._number)
 
     @property
-    def key(self) -> Any:
+    def key(self) -> Key_co:
         """The record's key as set by the previous step; None if it has none."""
-        return None if self._key is None else self._key_serde.decode(self._key)
+        key: Key_co = None if self._key is None else self._key_serde.decode(self._key)  # type: ignore[assignment]  # Without keys, it is an `fl.Ctx[None]`.
+        return key
 
     @property
     def headers(self) -> Headers:
@@ -157,6 +196,38 @@ class Ctx:
         """The offset of the source record; -1 for a table's update."""
         return -1 if self._message is None else self._message.offset()
 
+    # A dictionary may stand for a class, whose JSON is the same.
+    @overload
+    def send(
+        self,
+        topic: TakesRecords[Key, V],
+        value: V | Mapping[Any, Any] | type[Tombstone] | None,
+        *,
+        key: Key | None = None,
+        timestamp: int | None = None,
+        headers: Headers | None = None,
+    ) -> None: ...
+    @overload
+    def send(
+        self,
+        topic: str,
+        value: object,
+        *,
+        key: object = None,
+        timestamp: int | None = None,
+        headers: Headers | None = None,
+    ) -> None: ...
+    # mypy infers the type of a list such as `[1]` before it looks at the topic.
+    @overload
+    def send(
+        self,
+        topic: TakesRecords[Key, list[Any]],
+        value: list[Any],
+        *,
+        key: Key | None = None,
+        timestamp: int | None = None,
+        headers: Headers | None = None,
+    ) -> None: ...
     def send(
         self,
         topic: Any,
@@ -174,9 +245,9 @@ class Ctx:
 
     def execute(
         self,
-        aggregate: TakesCommands,
-        key: Any,
-        command: object,
+        aggregate: TakesCommands[Key, V],
+        key: Key,
+        command: V,
         *,
         id: str | None = None,
         expected_version: int | None = None,
