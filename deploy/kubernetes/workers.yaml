@@ -37,6 +37,9 @@ spec:
   serviceName: shop
   replicas: 2
   podManagementPolicy: Parallel
+  # A rolling update would run old and new code side by side, and an old worker refuses new commands
+  # and drops new fields. To deploy, scale to zero first: see docs/operating/kubernetes.md.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app: shop}
   template:

@@ -174,8 +174,8 @@ class CommandError(FlowlogError):
     Nothing has changed.
     """
 
-    def __init__(self, message: str) -> None:
-        super().__init__(message, code="COMMAND_FAILED")
+    def __init__(self, message: str, *, hint: str = "") -> None:
+        super().__init__(message, code="COMMAND_FAILED", hint=hint)
 
 
 class OutcomeUnknown(FlowlogError, TimeoutError):  # It says what the caller knows.

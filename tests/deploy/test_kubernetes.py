@@ -194,6 +194,16 @@ def test_each_pod_has_only_its_own_key_and_password(namespace):
     assert namespace.secret("flowlog-prometheus").keys() == {"ca.pem", "metrics-token"}
 
 
+def test_new_code_starts_only_once_all_old_workers_are_gone(namespace):
+    workers = namespace.objects["StatefulSet", "shop"]["spec"]
+    assert workers["updateStrategy"] == {"type": "OnDelete"}
+    [(label, value)] = workers["selector"]["matchLabels"].items()
+    scale, wait, apply = commands("Deploy new code", "kubectl")
+    assert scale == "kubectl scale statefulset/shop --replicas=0"
+    assert wait.startswith(f"kubectl wait --for=delete pod --selector {label}={value} ")
+    assert (apply, workers["replicas"]) == ("kubectl apply -k .", 2)
+
+
 def test_the_pods_run_an_app_a_console_and_a_backup_that_prometheus_sees(namespace):
     brokers = namespace.containers("StatefulSet", "flowlog")
     namespace.start_all(*brokers)

@@ -110,7 +110,7 @@ def length(name: str) -> int:
 wrapper = functools.wraps(length)(length)
 assert_type(app.stream(names, to=prices)(wrapper).filter(bool), fl.Stream[str, int])
 assert_type(app.stream(names, name="again")(subclass).filter(bool), fl.Stream[str, RushOrder])
-lengths: fl.Stream[str, int] = app.stream(names, to=prices)(functools.cache(length))
+app.stream(names, to=prices)(functools.cache(length))
 assert_type(rekeyed.filter(bool), fl.Stream[int, str])
 assert_type(subclass.filter(bool), fl.Stream[str, RushOrder])
 assert_type(member.filter(bool), fl.Stream[str, Refund])

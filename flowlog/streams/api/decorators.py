@@ -7,6 +7,9 @@ The overloads tell a type checker the result type for each form of function; at 
 one implementation.
 """
 
+# A function may fit several overloads, and the first one wins.
+# mypy: disable-error-code=overload-overlap
+
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping, Sequence

@@ -3,6 +3,9 @@
 Joins of two tables by any fields are in `row_joins`.
 """
 
+# A function may fit several overloads, and the first one wins.
+# mypy: disable-error-code=overload-overlap
+
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping

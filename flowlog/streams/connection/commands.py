@@ -58,7 +58,7 @@ class Outcome(Generic[S]):
     """The result of a command that was accepted.
 
     Attributes:
-        events: its events; there may be none.
+        events: its events; there may be none. An event whose class only newer code has is a dict.
         version: how many events the key has had, with these.
         state: the state after them.
         is_repeated: whether its id was known, so that this is the outcome of an earlier command.
@@ -203,8 +203,18 @@ class Commands:
             raise Reject(verdict.reason)
         if verdict.status == "conflict":
             raise VersionConflict(verdict.reason, verdict.version)
+        if verdict.status == "invalid":
+            raise CommandError(
+                f"the worker cannot read the command, so nothing has changed: {verdict.reason}",
+                hint="it runs other code than this program. Deploy the workers before the programs"
+                " that send a new command. Then send it again; the same id= is safe",
+            )
         if verdict.status != "accepted":
-            raise CommandError(verdict.reason)
+            raise CommandError(
+                verdict.reason,
+                hint="nothing has changed, and the worker's log has the traceback. Correct the"
+                " command or its function, and send it again; the same id= is safe",
+            )
         for name, value in answer.headers:
             if name == records.STATE and value is not None:
                 with suppress(StateError):
@@ -218,7 +228,7 @@ class Commands:
         return self._accepted(answer, verdict, state)
 
     def _accepted(self, answer: ReceivedRecord, verdict: records.Verdict, state: S) -> Outcome[S]:
-        decode = self._model.events.decode
+        decode = self._model.events.decode_any
         events = [decode(value or b"") for name, value in answer.headers if name == records.EVENT]
         return Outcome(events, verdict.version, state, verdict.repeated)
 

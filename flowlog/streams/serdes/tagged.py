@@ -130,6 +130,11 @@ class Tagged:
             raise ValueError(f"after an upcast, {self._unknown(type(value).__name__)}")
         return value
 
+    def decode_any(self, data: bytes) -> Any:
+        """Like `decode`, but a value of an unknown class becomes a dictionary, with its tag."""
+        tag, _ = _split(data)
+        return self.decode(data) if tag in self._by_tag else msgspec.json.decode(data)
+
     def _unknown(self, name: str) -> str:
         known = ", ".join(kind.__name__ for kind in self._by_class) or "none"
         return f"no function of {self._owner} takes the {self._what} {name!r}; it has {known}"
