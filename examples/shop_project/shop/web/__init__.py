@@ -1,0 +1,1 @@
+"""The Django service. It connects to the app, and runs no worker."""
