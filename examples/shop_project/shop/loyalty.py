@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from shop.app import app
-from shop.models import Customer, Paid
 from shop.orders import payments
+
+if TYPE_CHECKING:
+    from shop.models import Customer, Paid
 
 
 @dataclass(frozen=True)

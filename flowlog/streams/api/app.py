@@ -18,12 +18,12 @@ from flowlog.streams.topology.graph.resources import read_resource
 
 from .app_joins import JoinMethods
 from .app_tables import TableMethods
+from .checked_results import Written
 from .cron import CronDecorator
 from .decorators import (
     BatchDecorator,
     StreamDecorator,
 )
-from .result_types import Written
 from .stream import Output, StreamLike
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from flowlog.streams.operators.changing_rows.row_join import RowHow
 from flowlog.streams.operators.rows import How
 
 from .app_core import AppCore
+from .checked_results import Written
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
-from .result_types import Written
 from .row_joins import RowJoinDecorator, joins_rows
 from .selectors import Fields, Selector
 from .stream import Output, StreamLike, Topic

@@ -34,7 +34,7 @@ from flowlog.streams.topology.graph.names import (
 )
 from flowlog.streams.topology.graph.nodes.cron import CronNode
 
-from .result_types import Fitting, StepResult, Written
+from .checked_results import Fitting, StepResult, Written
 from .stream import Output, Stream, StreamFunction
 
 if TYPE_CHECKING:

@@ -86,9 +86,9 @@ from flowlog.streams.windows.kinds import (
     window_text,
 )
 
+from .checked_results import BatchResult, Cached, Returning, StepResult, Written
 from .deprecated import replace_with_key_node, warn_deprecated
 from .frame_steps import Frame, frame_step, takes_frame
-from .result_types import BatchResult, Cached, Returning, StepResult, Written
 from .row_steps import regrouped
 from .selectors import Selector
 from .stream import Output, Stream, StreamFunction, StreamLike, Topic, written_to

@@ -47,9 +47,9 @@ from flowlog.streams.topology.graph.nodes import (
 )
 from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 
+from .checked_results import Fitting
 from .decorators import first_state
 from .indexes import Indexable
-from .result_types import Fitting
 from .stream import Stream, Topic
 from .table import Table
 

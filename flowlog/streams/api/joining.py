@@ -60,8 +60,8 @@ from flowlog.streams.topology.graph.nodes.as_of import base_tables, holds_input
 from flowlog.streams.windows.kinds import SpanWindow, have_same_bounds
 
 from . import join_kinds
+from .checked_results import Cached, Returning, StepResult, Value, Written
 from .decorators import known_value_serde, late_topic, result_serde
-from .result_types import Cached, Returning, StepResult, Value, Written
 from .selectors import Selector, check_field, function_of
 from .stream import Output, StreamFunction, StreamLike, Topic, written_to
 from .table import GlobalTable, Table, TableFunction

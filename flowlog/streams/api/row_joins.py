@@ -24,9 +24,9 @@ from flowlog.streams.topology.graph.names import checked_name, step_name
 from flowlog.streams.topology.graph.nodes import Node, StoreNode, TableKeyNode
 
 from . import join_kinds, row_steps
+from .checked_results import Returning, Value, Written
 from .decorators import result_serde
 from .joining import JoinOptions, _check_keys
-from .result_types import Returning, Value, Written
 from .stream import StreamLike, written_to
 from .table import Table, TableFunction
 

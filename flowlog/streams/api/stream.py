@@ -45,8 +45,8 @@ from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind
 
+from .checked_results import Written
 from .migrating import add_migration
-from .result_types import Written
 from .selectors import Fields, Selected
 from .stream_steps import (
     add_key,
