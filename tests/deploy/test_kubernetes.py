@@ -194,8 +194,9 @@ def test_each_pod_has_only_its_own_key_and_password(namespace):
     assert namespace.secret("flowlog-prometheus").keys() == {"ca.pem", "metrics-token"}
 
 
-def test_new_code_starts_only_once_all_old_workers_are_gone(namespace):
-    workers = namespace.objects["StatefulSet", "shop"]["spec"]
+def test_new_code_starts_only_once_all_old_workers_are_gone():
+    documents = yaml.safe_load_all((DEPLOY / "kubernetes/workers.yaml").read_text())
+    [workers] = (document["spec"] for document in documents if document["kind"] == "StatefulSet")
     assert workers["updateStrategy"] == {"type": "OnDelete"}
     [(label, value)] = workers["selector"]["matchLabels"].items()
     scale, wait, apply = commands("Deploy new code", "kubectl")
