@@ -53,6 +53,7 @@ if TYPE_CHECKING:
 
 K = TypeVar("K")
 V = TypeVar("V")
+C = TypeVar("C")
 
 Readable = Topic[Any, Any] | Table[Any, Any] | WindowedTable[Any, Any]
 
@@ -328,9 +329,9 @@ class Client:
 
     def execute(
         self,
-        aggregate: Aggregate[K, V],
+        aggregate: Aggregate[K, V, C],
         key: K,
-        command: object,
+        command: C,
         *,
         id: str | None = None,
         expected_version: int | None = None,

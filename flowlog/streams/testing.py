@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 
 K = TypeVar("K")
 V = TypeVar("V")
+C = TypeVar("C")
 
 CrashPoint = Literal["now", "flushing", "flushed", "committed"]
 
@@ -170,9 +171,9 @@ class TestDriver:
 
     def execute(
         self,
-        aggregate: Aggregate[K, V],
+        aggregate: Aggregate[K, V, C],
         key: K,
-        command: object,
+        command: C,
         *,
         id: str | None = None,
         expected_version: int | None = None,

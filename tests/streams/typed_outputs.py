@@ -256,3 +256,14 @@ async def executes(ctx: fl.Ctx) -> None:
     await plain.execute(1, Order())  # type: ignore[arg-type]
     ctx.execute(totals, "a", Placed(1))  # type: ignore[misc]
     ctx.execute(plain, 1, Order())  # type: ignore[misc]
+
+
+def blocking(client: fl.Client, driver: fl.TestDriver) -> None:
+    assert_type(client.execute(totals, "a", RushOrder()).state, int)
+    assert_type(driver.execute(totals, "a", Refund()).state, int)
+    client.execute(plain, "a", Placed(1))
+    driver.execute(plain, "a", Placed(1))
+
+    client.execute(totals, "a", Placed(1))  # type: ignore[misc]
+    client.execute(plain, 1, Order())  # type: ignore[misc]
+    driver.execute(totals, "a", Placed(1))  # type: ignore[misc]

@@ -29,7 +29,8 @@ class ErrorStatuses(MiddlewareMixin):
                 response = problem(503, "try again, with the same Idempotency-Key")
                 response["Retry-After"] = "1"
                 return response
-        return None
+            case _:
+                return None
 
 
 def problem(status: int, text: str) -> JsonResponse:
