@@ -83,11 +83,13 @@ class Deployment(ExitStack):
         process.wait()
         return process
 
-    def plan(self, python):
-        """The exit code and the JSON of the strict plan."""
+    def stale_tables(self, python):
+        """The tables that the strict plan warns of. Workers must be able to start all the same."""
         process = self.flowlog(python, "app", "plan", APP, "--strict", "-o", "json")
-        text = process.log
-        return process.returncode, json.JSONDecoder().raw_decode(text[text.index("{") :])[0]
+        plan, _ = json.JSONDecoder().raw_decode(process.log, process.log.index("{"))
+        assert plan["can_start"], plan
+        assert process.returncode == (6 if plan["findings"] else 0), plan
+        return {finding["message"].split()[0] for finding in plan["findings"]}
 
     def start_workers(self, python, *machines):
         """Start a worker on each machine, which is the name of its state folder."""

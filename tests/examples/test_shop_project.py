@@ -164,10 +164,6 @@ def add_a_command(project):
     project.edit("web/views.py", "urlpatterns = [", f"urlpatterns = [\n    {route}")
 
 
-def stale_tables(plan):
-    raise AssertionError(plan)
-
-
 def test_the_tests_of_the_project_pass(tmp_path):
     source = Project(tmp_path).source
     output_of(INSTALLATION / "bin/python", "-m", "pytest", "-W", "error", cwd=source)
@@ -193,12 +189,12 @@ def test_the_web_service_answers_rightly_through_four_changes(flowlog_broker, tm
 
         with Shopper(deployment.http, url).shopping() as shopper:
             shopper.wait_for_orders()
-            assert deployment.plan(code)[0] == 0
+            assert deployment.stale_tables(code) == set()
 
             # A new field: all workers first, and then a web service that sends it.
             add_a_field(project)
             code = project.release()
-            print(deployment.plan(code))
+            assert deployment.stale_tables(code) == {"orders"}, "an event handler has changed"
             workers = replace_workers(code)
             newer_server, newer_url = deployment.start_web(code)
             gift = {"customer": "kim", "product": "mug", "cents": 900, "note": "a gift"}
@@ -206,12 +202,13 @@ def test_the_web_service_answers_rightly_through_four_changes(flowlog_broker, tm
                 assert post(newer_url, f"/orders/{order}/place", gift)["note"] == "a gift"
             newer_server.stop()
             shopper.wait_for_orders()
-            print(deployment.plan(code))
+            accept = deployment.flowlog(code, "app", "accept", "shop", "orders")
+            assert accept.returncode == 0, accept.log
 
             # A corrected method changes no class, so the workers are replaced one at a time.
             correct_a_method(project)
             code = project.release()
-            print(deployment.plan(code))
+            assert deployment.stale_tables(code) == {"customers"}
             shopper.rules = [rounded_down, rounded_up]
             for place, machine in enumerate(MACHINES):
                 workers[place].stop()
@@ -222,7 +219,7 @@ def test_the_web_service_answers_rightly_through_four_changes(flowlog_broker, tm
             # A new command works for every key, and the first web service shows its effect.
             add_a_command(project)
             code = project.release()
-            print(deployment.plan(code))
+            assert deployment.stale_tables(code) == {"customers"}, "as before"
             workers = replace_workers(code)
             newer_server, newer_url = deployment.start_web(code)
             for order in ORDERS:
@@ -246,7 +243,7 @@ def test_the_web_service_answers_rightly_through_four_changes(flowlog_broker, tm
             deployment.start_workers(code, *MACHINES)
             assert rebuild.wait() == 0, rebuild.log
             shopper.wait_for_orders()
-            assert deployment.plan(code)[0] == 0
+            assert deployment.stale_tables(code) == set()
 
         for name, payments in shopper.payments.items():
             right = {"orders": len(payments), "points": shopper.corrected_points(name)}
