@@ -24,6 +24,7 @@ from flowlog.streams.topology.graph.names import checked_name, step_name
 from flowlog.streams.topology.graph.nodes import Node, StoreNode, TableKeyNode
 
 from . import join_kinds, row_steps
+from .checked_results import Returning, Value, Written
 from .decorators import result_serde
 from .joining import JoinOptions, _check_keys
 from .stream import StreamLike, written_to
@@ -50,7 +51,7 @@ def _has_rows(side: object) -> bool:
     return isinstance(side, StreamLike) and isinstance(side._as_node(), TableKeyNode)
 
 
-class RowJoinDecorator(Generic[K, P]):
+class RowJoinDecorator(Generic[K, P, Written]):
     """The decorator of `@app.join(table.by(...), table.by(...))`.
 
     K is the key type of the joined table, and P stands for the function's parameters.
@@ -77,7 +78,9 @@ class RowJoinDecorator(Generic[K, P]):
                     " for ever",
                 )
 
-    def __call__(self, function: Callable[P, R | None]) -> TableFunction[P, R | None, K, R]:
+    def __call__(
+        self, function: Returning[P, R | None, Value[Written]]
+    ) -> TableFunction[P, R | None, K, R]:
         """Add the table.
 
         Raises:
