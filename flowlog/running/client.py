@@ -131,7 +131,13 @@ class Client:
     ) -> V | None: ...
     @overload
     def get(
-        self, table: Aggregate[K, V], key: K, *, at: Time | None = None, version: int | None = None
+        self,
+        table: Aggregate[K, V],
+        key: K,
+        *,
+        at: Time | None = None,
+        version: int | None = None,
+        wait: Duration = WAIT,
     ) -> V: ...
     def get(
         self,
@@ -152,7 +158,11 @@ class Client:
         self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
         if isinstance(table, Aggregate):
             calls = commands_of(self._connection, table._node)
-            state: V = calls.get(key, at, version, self._queries())
+            state: V = (
+                calls.state(key, self._queries(), wait)
+                if at is None and version is None
+                else calls.get_earlier(key, at, version, self._queries())
+            )
             return state
         if at is not None or version is not None:
             raise ConfigError("a table has only its latest rows", hint="leave out at= and version=")
@@ -169,7 +179,9 @@ class Client:
         wait: Duration = WAIT,
     ) -> list[V | None]: ...
     @overload
-    def get_many(self, table: Aggregate[K, V], keys: Iterable[K]) -> list[V]: ...
+    def get_many(
+        self, table: Aggregate[K, V], keys: Iterable[K], *, wait: Duration = WAIT
+    ) -> list[V]: ...
     def get_many(
         self,
         table: Table[K, V] | Aggregate[K, V],
@@ -182,7 +194,7 @@ class Client:
         self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
         if isinstance(table, Aggregate):
             calls = commands_of(self._connection, table._node)
-            return calls.states(listed_keys(keys), self._queries())
+            return calls.states(listed_keys(keys), self._queries(), wait)
         reader = Reader[K, V](table._as_node(), self._queries())
         return reader.values(listed_keys(keys), read_options(wait, stale_ok))
 

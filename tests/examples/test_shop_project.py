@@ -90,8 +90,8 @@ class Shopper:
         return response.json() if response.status_code == 200 else None
 
     def _shows_order(self, path, placed, paid):
-        shown = self._get(path, 503)  # An aggregate's `get` waits only five seconds for a worker.
-        assert shown in (None, placed, paid)
+        shown = self._get(path)
+        assert shown in (placed, paid)
         return shown == paid
 
     def _shows_points(self, name, cents):

@@ -23,7 +23,7 @@ from flowlog.streams.operators.event_sourcing.command_records import (
 )
 from flowlog.streams.operators.event_sourcing.decider import Model
 from flowlog.streams.queries.local import QueryService
-from flowlog.streams.queries.reading import in_thread, listed_keys
+from flowlog.streams.queries.reading import WAIT, in_thread, listed_keys
 from flowlog.streams.queries.texts import Time
 from flowlog.streams.records import UNSET, Headers
 from flowlog.streams.serdes.resolve import key_serde_for
@@ -46,6 +46,7 @@ from flowlog.streams.topology.graph.nodes import (
     SourceNode,
     StoreNode,
 )
+from flowlog.streams.topology.graph.nodes.facts import CodeFacts
 from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 
 from .checked_results import Fitting
@@ -311,16 +312,20 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
         request = calls.request(key, command, id, expected_version)
         return await calls.execute_async(request, to_ms(timeout) / 1000)
 
-    async def get(self, key: K, *, at: Time | None = None, version: int | None = None) -> S:
+    async def get(
+        self, key: K, *, at: Time | None = None, version: int | None = None, wait: Duration = WAIT
+    ) -> S:
         """The key's state: now, after its events up to a time, or after so many of them.
 
         A key without events has the first state. `at=` and `version=` read as `history` does.
+        Without them, it waits for the key's worker as `Table.get` does.
         """
-        return await in_thread(self._getter(key, at, version))
+        return await in_thread(self._getter(key, at, version, wait))
 
-    async def get_many(self, keys: Iterable[K]) -> list[S]:
+    async def get_many(self, keys: Iterable[K], *, wait: Duration = WAIT) -> list[S]:
         """The current state of each key, in the order of the keys; see `Table.get_many`."""
-        return await in_thread(partial(self._states, listed_keys(keys), self._app._live_queries()))
+        queries = self._app._live_queries()
+        return await in_thread(partial(self._states, listed_keys(keys), queries, wait))
 
     async def history(
         self, key: K, *, after: int = 0, limit: int | None = None
@@ -346,19 +351,21 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
             for entry in page:
                 yield entry
 
-    def _getter(self, key: K, at: Time | None, version: int | None) -> Callable[[], S]:
+    def _getter(
+        self, key: K, at: Time | None, version: int | None, wait: Duration = WAIT
+    ) -> Callable[[], S]:
         """A blocking `get`, which any thread may call in place of this one."""
         if at is None and version is None:
             queries = self._app._live_queries()
-            return lambda: self._states([key], queries)[0]
-        return partial(self._calls().get, key, at, version, self._app._live_queries())
+            return lambda: self._states([key], queries, wait)[0]
+        return partial(self._calls().get_earlier, key, at, version, self._app._live_queries())
 
-    def _states(self, keys: list[K], queries: QueryService) -> list[S]:
+    def _states(self, keys: list[K], queries: QueryService, wait: Duration) -> list[S]:
         from flowlog.streams.connection.commands import stored_states
 
         if find_connection(self._app) is None:  # in a step
-            return [state for _, state in stored_states(self._node, keys, queries)]
-        return self._calls().states(keys, queries)
+            return [state for _, state in stored_states(self._node, keys, queries, wait)]
+        return self._calls().states(keys, queries, wait)
 
     def _calls(self) -> Commands:
         from flowlog.streams.connection.commands import commands_of
@@ -402,6 +409,10 @@ class _StatesNode(KeyedFoldNode):
     """
 
     can_migrate = False
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(others=self.parents[0].code.others)
 
 
 def _applied(model: Model, state: Any, event: Any) -> Any:

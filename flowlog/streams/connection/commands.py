@@ -24,6 +24,7 @@ import msgspec
 from flowlog.base.awaiting import result_of
 from flowlog.base.background import in_background, new_future
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
+from flowlog.streams.durations import Duration
 from flowlog.streams.errors import (
     CommandError,
     OutcomeUnknown,
@@ -36,7 +37,7 @@ from flowlog.streams.operators.event_sourcing import sealed_events as sealed
 from flowlog.streams.queries.event_history import EventHistory, HistoryEntry
 from flowlog.streams.queries.live_tables import LiveTables
 from flowlog.streams.queries.local import QueryService
-from flowlog.streams.queries.reading import WAIT, Reader, encode_key, naming_versions, read_options
+from flowlog.streams.queries.reading import Reader, encode_key, naming_versions, read_options
 from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS
 from flowlog.streams.topology.graph.nodes import DeciderNode
@@ -273,30 +274,30 @@ class Commands:
 
     # Reading
 
-    def get(self, key: Any, at: Time | None, version: int | None, queries: QueryService) -> Any:
-        """See `Aggregate.get`."""
-        if at is None and version is None:
-            return self.state(key, queries)
+    def get_earlier(
+        self, key: Any, at: Time | None, version: int | None, queries: QueryService
+    ) -> Any:
+        """See `Aggregate.get` with `at=` or `version=`."""
         at_ms = None if at is None else time_span(at, None, self._connection.now_ms())[0]
         wanted = self._key_bytes(key)
         with self._naming_versions():
             return self._history.state_at(wanted, queries, at_ms=at_ms, version=version)[1]
 
-    def states(self, keys: Sequence[Any], queries: QueryService) -> list[Any]:
+    def states(self, keys: Sequence[Any], queries: QueryService, wait: Duration) -> list[Any]:
         """Like `state` for each key. Only those whose store is behind are read one by one."""
         states = []
-        stored = stored_states(self._node, keys, queries)
+        stored = stored_states(self._node, keys, queries, wait)
         for key, (version, state) in zip(keys, stored, strict=True):
             is_behind = version < self._known_version(self._key_bytes(key))
-            states.append(self.state(key, queries) if is_behind else state)
+            states.append(self.state(key, queries, wait) if is_behind else state)
         return states
 
-    def state(self, key: Any, queries: QueryService) -> Any:
+    def state(self, key: Any, queries: QueryService, wait: Duration) -> Any:
         """The state in the key's worker, and at least that of the outcomes so far."""
         wanted = self._known_version(self._key_bytes(key))
         end_s = time.monotonic() + STORE_WAIT_S
         while True:
-            [(version, state)] = stored_states(self._node, [key], queries)
+            [(version, state)] = stored_states(self._node, [key], queries, wait)
             if (
                 version < wanted
                 and self._secrets
@@ -327,11 +328,11 @@ class Commands:
 
 
 def stored_states(
-    node: DeciderNode, keys: Sequence[Any], queries: QueryService
+    node: DeciderNode, keys: Sequence[Any], queries: QueryService, wait: Duration
 ) -> list[tuple[int, Any]]:
     """Each key's version and state, from the worker that has it."""
     reader: Reader[Any, tuple[int, Any]] = Reader(node, queries)
-    stored_values = reader.values(keys, read_options(WAIT, False))
+    stored_values = reader.values(keys, read_options(wait, False))
     return [stored or (0, node.model.init()) for stored in stored_values]
 
 

@@ -3,12 +3,14 @@
 import asyncio
 import inspect
 from contextlib import ExitStack
+from dataclasses import dataclass
 from typing import get_overloads
 
 import pytest
 
 import flowlog as fl
 from flowlog.streams import testing
+from flowlog.streams.queries.reading import Reader
 
 CLASSES = fl.App, fl.Topic, fl.Table, fl.WindowedTable, fl.GlobalTable
 CLASSES += fl.Index, fl.Ranking, fl.Aggregate
@@ -158,3 +160,34 @@ def test_no_sender_writes_to_a_table_that_the_app_computes(app):
 def test_the_driver_has_a_public_name_that_pytest_does_not_collect(app):
     assert type(app.test()) is fl.TestDriver is testing.TopologyTestDriver
     assert fl.TestDriver.__test__ is False
+
+
+def test_a_read_of_an_aggregate_waits_for_as_long_as_it_is_told(app, monkeypatch):
+    @dataclass
+    class Add:
+        amount: int
+
+    totals = app.aggregate("totals", state=int)
+
+    @totals.command
+    def add(total: int, command: Add) -> Add:
+        return command
+
+    @totals.event
+    def added(total: int, event: Add) -> int:
+        return total + event.amount
+
+    waits_s, read = [], Reader.values
+
+    def spy(reader, keys, options):
+        waits_s.append(options.wait_s)
+        return read(reader, keys, options)
+
+    with app.test() as t, app.connect() as client:
+        t.execute(totals, "ada", Add(3))
+        monkeypatch.setattr(Reader, "values", spy)
+        assert client.get(totals, "ada", wait="11s") == 3
+        assert client.get_many(totals, ["ada"], wait="12s") == [3]
+        assert asyncio.run(totals.get("ada", wait="13s")) == 3
+        assert asyncio.run(totals.get_many(["ada"], wait="14s")) == [3]
+    assert waits_s == [11, 12, 13, 14]

@@ -143,7 +143,7 @@ def test_the_plan_names_each_table_that_an_edit_changes(deployed, edit, tmp_path
     if edit.kind != "input":
         assert {part.action for part in plan.parts if part.name in changed} <= {"recompute"}
     needless = [name for name in named if changed.isdisjoint(tables_behind(shop.app, [name]))]
-    assert edit.kind == "any order" or needless == []
+    assert edit.kind == "any order" or set(needless) <= {"collect"}  # It might query the aggregate.
 
 
 def without_comments_and_layout(text):

@@ -29,7 +29,7 @@ def change_order(request: HttpRequest, order_id: str, kind: type[Command]) -> Js
 
 @require_GET
 def show_order(request: HttpRequest, order_id: str) -> JsonResponse:
-    order = client().get(orders, order_id)
+    order = client().get(orders, order_id, wait=WAIT)
     return problem(404, "no such order") if order.status == "new" else JsonResponse(asdict(order))
 
 

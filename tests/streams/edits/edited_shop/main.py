@@ -241,6 +241,14 @@ def turnover(total: int, event: Paid) -> int:
     return total + event.with_interest() + 1
 
 
+accounts.states.map(lambda account: account.balance, name="balances")
+
+
+@app.stream(app.topic("rents", key=str, value=int))
+def collect(rent: int, ctx: fl.Ctx, count: fl.State[int]) -> None:
+    ctx.execute(accounts, ctx.key, Pay(rent))
+
+
 raised = app.topic("raised", key=str, value=int)
 
 

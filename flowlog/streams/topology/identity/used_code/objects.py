@@ -15,6 +15,7 @@ from operator import attrgetter, methodcaller
 from types import CodeType, FunctionType, MappingProxyType, MethodType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.topics import Topic
 
 from .module_source import codes_in
@@ -81,6 +82,8 @@ def objects_in(value: Any, own: OwnCode) -> list[object]:
         return [value.func]
     if isinstance(value, Topic) or is_app(value):
         return []
+    if is_flowlogs(value) and isinstance(node := attributes_of(value).get("_node"), Node):
+        return [node]  # The step says which of its functions make its rows.
     if is_flowlogs(value) or own.has(type(value)) or isinstance(value, SimpleNamespace):
         return list(attributes_of(value).values())
     return [getattr_static(value, "__wrapped__", None)]
