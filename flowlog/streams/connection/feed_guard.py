@@ -43,7 +43,7 @@ _INPUT_FACTS: Final = (
     wiring.ExactRounding,
     wiring.Gathered,
 )
-"""These say how a table's rows are computed or emitted, and nothing about how they are stored."""
+"""The facts that say how a table's rows are computed or emitted, and not how they are stored."""
 
 
 class FeedGuard:

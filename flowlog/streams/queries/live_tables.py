@@ -48,7 +48,7 @@ class LiveTables:
         self.bootstrap = cluster.settings.bootstrap
         self._cluster, self._code = cluster, code
         self._here = RoutedTables(QueryClient(cluster, code))
-        """It answers for this process, which has no tasks."""
+        """The service that answers for this process, which has no tasks."""
         self._lock = threading.Lock()
         self._tables: VersionTables | None = None
         self._next_fit_check_s = 0.0
