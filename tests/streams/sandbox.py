@@ -19,7 +19,7 @@ class Sandbox(LockstepWorker):
         self.session.committer.has_new_tasks = False
         for task in self.running().values():
             task.progress.start_marks()
-            task._is_dirty = task.progress.needs_commit = False
+            task.progress.needs_commit = False
 
     def topic(self, name):
         """Its records by partition."""

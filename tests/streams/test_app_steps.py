@@ -293,7 +293,8 @@ def test_messages_that_come_twice_around_a_rebalance_are_worked_on_once() -> Non
         task.add("numbers", batch[:3])
         task.process(limit=2)
         t.commit()
-        task.forget_input()  # a rebalance: the client goes on at the committed offset
+        task.suspend()  # a rebalance: the client goes on at the committed offset
+        task.resume()
         task.add("numbers", batch[1:4])
         task.add("numbers", batch[2:])
         task.process()

@@ -17,7 +17,7 @@ from .connector_status import ConnectorStatus
 PATH: Final = "/v1/activity"
 STUCK: Final = "the task thread is stuck"
 
-TaskState = Literal["running", "loading", "backfilling", "restoring"]
+TaskStatus = Literal["running", "loading", "backfilling", "restoring"]
 TopicRole = Literal["input", "output", "through", "repartition", "dead_letters"]
 
 
@@ -167,7 +167,7 @@ class TaskReport(Struct, frozen=True):
     """
 
     id: str
-    state: TaskState
+    state: TaskStatus
     topics: tuple[str, ...] = ()
     partition: int = 0
     records: int = 0

@@ -108,15 +108,16 @@ class Committer:
         tasks = []
         for task in running:
             if task.is_dirty or task.id in released:
-                task.calls.owes_commit = task.calls.is_waiting
-                if not task.calls.is_waiting or self._may_end_flush(task, released):
+                if not task.state.is_waiting or self._may_end_flush(task, released):
                     tasks.append(task)
+                else:
+                    task.lifecycle.miss_commit()
         if not tasks:
             self._check.maybe_check_idle(running)
         elif not self._commit(tasks, released, end_s):
             return False
         for task in leaving:
-            if task.calls.is_waiting:
+            if task.state.is_waiting:
                 raise BatchEndedError(task.id, "it has to leave, and its async calls take too long")
             task.calls.cancel()
         return True
@@ -130,7 +131,7 @@ class Committer:
         return not any(task.calls.is_running or task.calls.has_news for task in leaving)
 
     def _may_end_flush(self, task: Task, released: Collection[TaskId]) -> bool:
-        return task.pipeline.is_flushing and (task.calls.may_go_on or task.id in released)
+        return task.state.is_flushing and (task.calls.may_go_on or task.id in released)
 
     def _commit(self, tasks: Sequence[Task], released: Collection[TaskId], end_s: float) -> bool:
         links = self._links
@@ -245,7 +246,7 @@ class Committer:
 
         A released task gets until `end_s` for them.
         """
-        if not task.pipeline.is_flushing:
+        if not task.state.is_flushing:
             task.progress.begin_commit(started_s)
         releases = self._links.guard.releases_updates or task.shares.has_input_ended
         task.pipeline.set_releases_updates(releases)
@@ -253,9 +254,9 @@ class Committer:
             with self._steps.calling(task):
                 if is_released:
                     task.calls.poll()
-                task.calls.owes_commit = not task.flush(joint)
-            if not (task.calls.owes_commit and is_released and self._steps.wait(end_s)):
-                return not task.calls.owes_commit
+                is_flushed = task.flush(joint)
+            if is_flushed or not (is_released and self._steps.wait(end_s)):
+                return is_flushed
 
     def _position(self, task: Task, is_released: bool) -> TaskPosition:
         links = self._links
@@ -287,7 +288,7 @@ class Committer:
     def _flush_stores(self) -> None:
         """Flush the stores to bound the restore after a crash: they have no log of their own."""
         self._next_store_flush_s = self._links.clock.monotonic_s() + STORE_FLUSH_S
-        tasks = [task for task in self._tasks.running.values() if not task.calls.is_waiting]
+        tasks = [task for task in self._tasks.running.values() if not task.state.is_waiting]
         self._note_changelog_ends(tasks)
         for task in tasks:
             for store in task.stores.values():

@@ -17,6 +17,7 @@ from typing import Final
 from flowlog.streams.progress.joint_marks import JointMarks
 from flowlog.streams.queries.in_step import THIS_THREAD
 from flowlog.streams.runtime.calls.call_pool import CallPool
+from flowlog.streams.runtime.steps.lifecycle import RUNNING
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import TaskId
@@ -65,7 +66,7 @@ class StepRunner:
         elif calls.look_aheads and not task.inputs.is_loading:
             with self.calling(task):
                 calls.look_ahead(task.inputs)
-        return 0 if calls.owes_commit or calls.is_waiting else self._process(task)
+        return self._process(task) if task.state is RUNNING else 0
 
     def _process(self, task: Task) -> int:
         started_s, takes_frames = self._clock.monotonic_s(), task.pipeline.takes_frames
@@ -80,7 +81,7 @@ class StepRunner:
             now_s = self._clock.monotonic_s()
             self.busy_s += now_s - started_s
             self.pace.note(task.id, count, now_s - started_s, takes_frames=takes_frames)
-            if task.calls.is_waiting:
+            if task.state.is_waiting:
                 self._waits[task.id] = count, now_s
             self.maybe_send(task)
         return count
@@ -96,13 +97,13 @@ class StepRunner:
                 continue
             calls.poll()
             task.progress.needs_commit |= calls.has_results_to_keep
-            has_work = calls.may_go_on if calls.is_waiting else calls.has_news
-            if task.pipeline.is_flushing or not has_work:
+            has_work = calls.may_go_on if task.state.is_waiting else calls.has_news
+            if task.state.is_flushing or not has_work:
                 continue
             task.progress.needs_commit = True
             with self.calling(task):
                 task.pipeline.process_stages()
-            if not calls.is_waiting and task.id in self._waits:
+            if not task.state.is_waiting and task.id in self._waits:
                 count, since_s = self._waits.pop(task.id)
                 waited_s = self._clock.monotonic_s() - since_s
                 self.pace.note_wait(task.id, count, waited_s, call_s=calls.longest_s)
@@ -129,7 +130,7 @@ class StepRunner:
             was_running = any(task.calls.is_running for task in tasks)
             self.resume(tasks)
             for task in tasks:
-                while task.calls.is_ahead and not task.calls.is_waiting and self._process(task):
+                while task.calls.is_ahead and not task.state.is_waiting and self._process(task):
                     pass
             is_running = was_running or any(map(_has_calls_to_finish, tasks))
             if not is_running or not self.wait(end_s):
@@ -188,4 +189,4 @@ class StepRunner:
 
 
 def _has_calls_to_finish(task: Task) -> bool:
-    return task.calls.is_running or (task.calls.is_waiting and not task.pipeline.is_flushing)
+    return task.calls.is_running or (task.state.is_waiting and not task.state.is_flushing)

@@ -36,7 +36,7 @@ class Timekeeper:
     def follow(self) -> None:
         """Update each task's progress, once the tasks have had their turns after a poll."""
         for task in self._tasks.running.values():
-            if not task.calls.is_waiting:
+            if not task.state.is_waiting:
                 task.progress.follow()
                 if not task.shares.holds_time:
                     task.progress.note_silence()
@@ -48,12 +48,12 @@ class Timekeeper:
         """
         guard = self._links.guard
         for task in self._tasks.running.values():
-            if task.calls.is_waiting or task.shares.holds_time:
+            if task.state.is_waiting or task.shares.holds_time:
                 continue
             self._check(task, now_s)
             if not task.shares.holds_handover:
                 task.progress.stop(guard.drain_request)
-            if guard.drain_request and not (task.calls.is_waiting or task.shares.holds_handover):
+            if guard.drain_request and not (task.state.is_waiting or task.shares.holds_handover):
                 with self._steps.calling(task):
                     if guard.hand_over(task):
                         task.progress.finish(guard.drain_request, now_s)

@@ -271,7 +271,7 @@ class VersionGuard:
             old = self._live_positions.get(part)
             if old and old.finished == self._role.drain_request:  # It has not resumed.
                 take_stream_time(task, old)
-        return not task.calls.is_waiting
+        return not task.state.is_waiting
 
     def check(self) -> None:
         """Read the version log to its end.

@@ -297,7 +297,7 @@ def waiting(monkeypatch, shape, seconds):
     bench = Bench(monkeypatch, shape, may_store=False)
     bench.send(seconds)
     bench.run(0.5)
-    assert bench.task.calls.is_waiting
+    assert bench.task.state.is_waiting
     bench.commit_count()
     return bench
 
@@ -308,7 +308,7 @@ def test_a_commit_leaves_a_waiting_task_alone(monkeypatch, shape):
     started_s, flush = bench.now_s, spy(bench.task, "flush")
     assert bench.session.committer.commit() is True
     assert (bench.commit_count(), flush.call_count, bench.now_s) == (0, 0, started_s)
-    assert bench.task.calls.owes_commit
+    assert bench.task.state.owes_commit
 
 
 @pytest.mark.parametrize("shape", [after_state, after_table])
@@ -345,7 +345,7 @@ def test_a_flush_that_begins_to_wait_is_no_failed_commit(monkeypatch):
     bench.step()
     started_s, _ = bench.now_s, bench.commit_count()
     assert bench.session.committer.commit() is True
-    assert (bench.commit_count(), bench.now_s, bench.task.calls.is_waiting) == (0, started_s, True)
+    assert (bench.commit_count(), bench.now_s, bench.task.state.is_waiting) == (0, started_s, True)
 
 
 def test_the_store_of_a_waiting_task_is_not_flushed(monkeypatch):
@@ -367,7 +367,7 @@ def test_a_leaving_task_is_not_flushed_in_the_middle_of_a_batch(monkeypatch):
 def test_a_flush_goes_on_once_its_call_has_ended_and_a_leaving_task_names_no_worker(monkeypatch):
     bench = waiting(monkeypatch, after_table, 1)
     bench.run(2)
-    assert (bench.results(), bench.task.calls.owes_commit) == ([1], False)
+    assert (bench.results(), bench.task.state.owes_commit) == ([1], False)
     bench.send(2)
     bench.run(0.5)
     bench.session.committer.commit(released=[ONE])

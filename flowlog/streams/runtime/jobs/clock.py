@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from flowlog.streams.operators.changing_rows.clock_rows import ClockRows
+from flowlog.streams.runtime.steps.lifecycle import RUNNING
 from flowlog.streams.runtime.steps.stages import OperatorStage
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
@@ -105,7 +106,7 @@ class ClockJob(Job[ClockShare]):
 
     def step(self, share: ClockShare, is_over: IsOver) -> bool:
         task, has_worked = share.task, False
-        while task.is_between_batches and (operator := share.next_due()):
+        while task.state is RUNNING and (operator := share.next_due()):
             has_worked = share.owes_commit = task.progress.needs_commit = True
             with self._steps.calling(task):
                 operator.tick()

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from flowlog.streams.runtime.steps.lifecycle import RUNNING
 from flowlog.streams.runtime.steps.stages import OperatorStage
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
@@ -98,7 +99,7 @@ class DueResultsJob(Job[DueShare]):
     def step(self, share: DueShare, is_over: IsOver) -> bool:
         task, has_results = share.task, bool(share.stages)
         task.progress.needs_commit = True
-        while share.stages and task.is_between_batches:
+        while share.stages and task.state is RUNNING:
             with self._steps.calling(task):
                 share.stages[-1].emit_due(CHUNK_ROWS)
                 task.pipeline.process_stages()

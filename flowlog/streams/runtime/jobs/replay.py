@@ -21,6 +21,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.logs.app_logs import LetterLog
 from flowlog.streams.control.logs.control_log import LOOK_S
 from flowlog.streams.ports import Work
+from flowlog.streams.runtime.steps.lifecycle import RUNNING
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
@@ -140,7 +141,7 @@ class ReplayJob(Job[ReplayShare]):
             with self._steps.calling(task):
                 state = share.replayer.run(letter, request, task.wall_clock())
             share.taken[name] = None if state == "replayed" else request
-            if is_over() or not task.is_between_batches:
+            if is_over() or task.state is not RUNNING:
                 break
         return True
 

@@ -313,7 +313,7 @@ class Replayer:
             and reaches(step, written.node)
             for written in self._sub_topology.writes
         ) or (
-            self._pipeline.calls.is_waiting
+            self._pipeline.lifecycle.state.is_waiting
             and any(
                 node.time.has_windows and reaches(step, node) for node in self._sub_topology.stores
             )

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, closing
 from typing import Any, Final
 
+from flowlog.streams.runtime.steps.lifecycle import RUNNING
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
@@ -103,7 +104,7 @@ def _is_blocked(task: Task, blockers: Sequence[int]) -> bool:
 
 def _is_ready(task: Task, need: Need, free: Collection[Task]) -> bool:
     if need is Need.TURN:
-        return task.is_between_batches and task in free
+        return task.state is RUNNING and task in free
     return need is Need.NOTHING or task.is_at_commit
 
 
@@ -111,4 +112,4 @@ def _waits_for_commit(task: Task, need: Need) -> bool:
     """Whether a commit would make the task ready. None does while its async calls are running."""
     if need is Need.NOTHING or not task.calls.may_go_on:
         return False
-    return not (task.is_between_batches if need is Need.TURN else task.is_at_commit)
+    return not (task.state is RUNNING if need is Need.TURN else task.is_at_commit)

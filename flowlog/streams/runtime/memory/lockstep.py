@@ -247,8 +247,8 @@ class LockstepWorker:
                 self.start()
                 continue
             self._step(session, holds_commits=False)
-            calls = (task.calls for task in self.running().values())
-            has_calls = any(task_calls.is_waiting or task_calls.is_running for task_calls in calls)
+            tasks = self.running().values()
+            has_calls = any(task.state.is_waiting or task.calls.is_running for task in tasks)
             if not has_calls and change_count == self.cluster.change_count:
                 return
 

@@ -11,7 +11,7 @@ from prometheus_client.registry import REGISTRY, Collector, CollectorRegistry
 
 from flowlog.security import expiry_metrics
 from flowlog.streams.activity.connector_status import State
-from flowlog.streams.activity.report import TaskState, WorkerReport
+from flowlog.streams.activity.report import TaskStatus, WorkerReport
 from flowlog.streams.losses import MEANINGS
 from flowlog.streams.progress.waits import Reason
 
@@ -151,7 +151,7 @@ def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], V
         "tasks",
         "Tasks by state.",
         ("state",),
-        {(state,): states[state] for state in get_args(TaskState)},
+        {(state,): states[state] for state in get_args(TaskStatus)},
     )
     yield (
         "tasks_waiting",

@@ -26,7 +26,7 @@ from flowlog.streams.activity.report import (
     Graph,
     StepReport,
     TaskReport,
-    TaskState,
+    TaskStatus,
     WorkerReport,
 )
 from flowlog.streams.activity.summary import calls_by_step
@@ -205,7 +205,7 @@ def _restoring(topology: Topology, job: RestoreJob) -> TaskReport:
 
 
 def _running(task: Task, counts: TaskCounts, now_s: float) -> TaskReport:
-    state: TaskState = "backfilling" if task.shares.is_filling else "running"
+    state: TaskStatus = "backfilling" if task.shares.is_filling else "running"
     reason, text = _wait_of(task)
     report = TaskReport(
         str(task.id),

@@ -112,10 +112,10 @@ class AsyncStage(CallQueue):
         if must_wait and self.batcher is not None:  # No more records will come.
             self.batcher.flush()
         if not (must_wait and self.is_running):
-            self.is_waiting = False
+            self._set_waiting(False)
             self._take_ends()
             self._emit()
-        self.is_waiting = must_wait and bool(self.records)
+        self._set_waiting(must_wait and bool(self.records))
 
     def poll(self) -> None:
         super().poll()

@@ -39,6 +39,7 @@ from flowlog.streams.topology.graph.nodes import CallingNode
 from flowlog.streams.topology.topology import TaskId
 
 from .call_log import CallLog, OpenRecord, SourceMessage
+from .lifecycle import Lifecycle
 
 if TYPE_CHECKING:
     from .traces import TaskTraces
@@ -68,6 +69,7 @@ class CallTools:
     """
 
     task: TaskId
+    lifecycle: Lifecycle
     pool: CallPool
     ids: RecordIds
     prepare_send: PrepareSend
@@ -121,7 +123,6 @@ class CallQueue(ABC):
         self.records = OrderedDict[int, OpenRecord]()
         self.offsets: Mapping[str, int] = {}
         """For the next records; see `OpenRecord`."""
-        self.is_waiting = False
         self.longest_s = self._shortest_s = 0.0
         """The durations of the slowest and the quickest of the calls that it last found ended."""
         self.leave_by_s = -inf
@@ -166,7 +167,15 @@ class CallQueue(ABC):
         self.caller.result_bytes_max = inf if is_group else BYTES_MAX
         self._pool.resume(self.caller)
 
+    def _set_waiting(self, is_waiting: bool) -> None:
+        self._tools.lifecycle.set_waiting(self.node, is_waiting)
+
     # What the task asks
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether its task stands still for its calls. Any thread may ask."""
+        return self.node in self._tools.lifecycle.waiting_steps
 
     @property
     def hold_ms(self) -> int | None:
@@ -351,7 +360,7 @@ class CallQueue(ABC):
     def prepare_commit(self) -> None:
         """After its turn in a flush: store what has changed, or else begin to wait."""
         if not self.is_waiting and self.records:
-            self.is_waiting = self._waits_by_choice() or not self._store_changes()
+            self._set_waiting(self._waits_by_choice() or not self._store_changes())
         if not self.is_waiting:
             self._time_ms = self._input_ms
         if not self.is_waiting or self._must_wait:

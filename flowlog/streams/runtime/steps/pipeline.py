@@ -45,6 +45,7 @@ from .async_stage import AsyncStage
 from .batch_ways import ColumnWay, FrameWay, writers_of
 from .building import OperatorStages
 from .call_queue import CallTools
+from .lifecycle import Lifecycle
 from .old_records import OldRecords, take_eras
 from .stages import OperatorStage, TaskStage, delayed_ms
 from .state_calls import StateCallStage
@@ -77,6 +78,7 @@ class Pipeline:
         partition: int,
         *,
         stores: Mapping[str, Store],
+        lifecycle: Lifecycle,
         stream_time_ms: int,
         held_times: Mapping[Node, int],
         end_times: Mapping[Node, int],
@@ -86,6 +88,7 @@ class Pipeline:
         """`expects_records`: whether records in flight may still need a table's current rows."""
         self._around, topology, runner = around, around.topology, around.pool
         self.sub_topology = sub_topology
+        self.lifecycle = lifecycle
         self.id = TaskId(sub_topology.number, partition)
         self.stores, self.wall_clock = stores, around.wall_clock
         self.stream_time_ms = stream_time_ms
@@ -173,8 +176,8 @@ class Pipeline:
         self._after_turn = [
             stage for planned, stage in stages if planned.node not in self.calls.held
         ]
-        self._flush_at: int | None = None
-        """The place in `_in_order` at which a flush waits for async calls."""
+        self._flush_at = 0
+        """The place in `_in_order` at which a flush that has waited for async calls goes on."""
         self._runs: dict[str, Callable[[Sequence[Any]], None]] = {}
         self._one_by_one = {
             source.topic.name for source in sub_topology.sources if source.is_one_by_one
@@ -284,7 +287,7 @@ class Pipeline:
 
     def follow_time(self) -> None:
         """Let the stages see a stream time that has moved after a `run`."""
-        if not (self.calls.stages and self.calls.is_waiting):
+        if not self.lifecycle.waiting_steps:
             self._process(self._after_turn)
 
     def process_stages(self) -> None:
@@ -298,18 +301,13 @@ class Pipeline:
                 stage.process(self.stream_time_ms)
                 continue
             stage.process(calls.time_of(stage.node, self.stream_time_ms))
-            if calls.stops_at(stage.node):
+            if stage.node in self.lifecycle.waiting_steps:
                 return
 
     @property
     def may_run(self) -> bool:
         """Whether its steps can read their stores, and have their waiting records."""
         return not (self.is_migrating or self.is_converting or self.calls.unloaded)
-
-    @property
-    def is_flushing(self) -> bool:
-        """Whether a flush waits for async calls. Only another `flush` may go on with it."""
-        return self._flush_at is not None
 
     def follow(self, node: Node, rows: Sequence[Any]) -> None:
         """Run the steps after a stage over its results."""
@@ -379,7 +377,8 @@ class Pipeline:
                 ).to_log_form(flushed)
                 self._add_flushed(name, flushed, inputs, commit_number)
             return True
-        first, self._flush_at = self._flush_at or 0, None
+        first = self._flush_at
+        self._flush_at = 0
         for index, stage in enumerate(self._in_order[first:], first):
             if not self._prepare_flush(stage):
                 self._flush_at = index
@@ -399,7 +398,7 @@ class Pipeline:
             stage.catch_up(time_ms)
         if queue := self.calls.queues.get(stage.node):
             queue.prepare_commit()
-        return not self.calls.stops_at(stage.node)
+        return stage.node not in self.lifecycle.waiting_steps
 
     def _add_flushed(self, name: str, flushed: Flushed, inputs: InputsRead, number: int) -> None:
         self._flushed[name] = flushed
@@ -532,6 +531,7 @@ class Pipeline:
         """What a step whose calls go to the pool needs from the task."""
         return CallTools(
             task=self.id,
+            lifecycle=self.lifecycle,
             pool=self.pool,
             ids=self._ids_of(node),
             prepare_send=partial(self.writer.prepare_send, node),

@@ -86,7 +86,7 @@ class StateCalls(CallQueue):
         """Take the step's time, and emit what is finished."""
         self._maybe_start_again()
         self._note_time(now_ms + self._delay_ms)
-        self.is_waiting = False
+        self._set_waiting(False)
         while True:
             is_woken = self._wake_keys(now_ms, self._next_number)
             self._serve_keys()
@@ -95,7 +95,7 @@ class StateCalls(CallQueue):
             self._emit()
             if is_woken or self.is_full:
                 break
-        self.is_waiting = self._must_wait and bool(self.records)
+        self._set_waiting(self._must_wait and bool(self.records))
 
     def fire_wall_timers(self, until_ms: int, now_ms: int, limit: int) -> int:
         """Give at most `limit` timers that are due a turn; return how many."""

@@ -6,8 +6,7 @@ a step's user function, beside the worker's loop.
 A step's records wait in its `CallQueue`, and the task goes on. A step without state that reads a topic
 leaves them in that topic instead (`LookAhead`), so that the topic's other readers get them afterwards.
 
-While a queue `is_waiting`, the task is in the middle of a batch or a flush: it takes no input, keeps
-its time, and is left out of commits. The worker's other tasks go on.
+A queue whose records cannot be stored makes the task wait; `lifecycle.py` draws those states.
 """
 
 from __future__ import annotations
@@ -56,8 +55,6 @@ class TaskCalls:
         self.look_aheads: dict[str, LookAhead] = {}
         self.held: set[Node] = set()
         """The steps that run after several turns of the inputs, not after each."""
-        self.owes_commit = False
-        """Whether a commit has left the task out. It takes no more input before the next."""
         self.may_store: Callable[[], bool] = lambda: False
         """Whether a commit may store records and results now; `jobs.open_calls` decides."""
         self.may_share_messages: Callable[[], bool] = lambda: False
@@ -111,15 +108,6 @@ class TaskCalls:
         return step.name in self.unloaded and self.unloaded[step.name].has_records
 
     # What the task may do
-
-    @property
-    def is_waiting(self) -> bool:
-        """Whether the task is in the middle of a batch or a flush."""
-        return any(stage.is_waiting for stage in self.stages) if self.stages else False
-
-    def stops_at(self, step: Node) -> bool:
-        """Whether this step waits, so that the later ones must not get their turn."""
-        return step in self.queues and self.queues[step].is_waiting
 
     @property
     def may_go_on(self) -> bool:

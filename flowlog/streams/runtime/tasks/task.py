@@ -24,6 +24,7 @@ from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
 from flowlog.streams.refusals import kept_table_queried
 from flowlog.streams.runtime.results.crash_trail import TRAIL
+from flowlog.streams.runtime.steps.lifecycle import RUNNING, Lifecycle, TaskState
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
@@ -80,12 +81,14 @@ class Task:
         self.topics = tuple(topics)
         self.parts = [(topic, partition) for topic in topics]
         self.committed_offsets = dict(offsets)
+        self.lifecycle = Lifecycle()
         self.shares = Shares(self, join_jobs(self, position))
         self.pipeline = Pipeline(
             around,
             sub_topology,
             partition,
             stores=self.stores,
+            lifecycle=self.lifecycle,
             stream_time_ms=position.stream_time_ms,
             held_times=self.shares.held_times,
             end_times=self.shares.end_times,
@@ -135,7 +138,6 @@ class Task:
         self._stamp = CommitStamp(sub_topology, position, now_ms=wall_clock())
         self._stream_topics = topology.stream_topics()
         self._has_repartitions = bool(plan.reads or plan.writes)
-        self._is_dirty = False
         self.pipeline.bind(self.time_arguments)
         self.shares.start()
         self._first_rows = FirstRows(self.pipeline)
@@ -152,6 +154,11 @@ class Task:
     def partition(self) -> int:
         """The partition that it reads of each of its topics."""
         return self.id.partition
+
+    @property
+    def state(self) -> TaskState:
+        """Whether it may take input or be committed; `lifecycle.py` has the transitions."""
+        return self.lifecycle.state
 
     @property
     def stream_time_ms(self) -> int:
@@ -183,12 +190,7 @@ class Task:
     def note_end(self, topic: str, end_offset: int) -> None:
         """Record that a topic is fetched to its current end offset, markers included."""
         if self.progress.note_end(topic, end_offset) and not self.is_loaded:
-            self._is_dirty = True
-
-    def forget_input(self) -> None:
-        """Drop buffered input; it will be fetched again from the next offset."""
-        self.progress.rewind()
-        self.calls.cancel()
+            self.progress.needs_commit = True
 
     @property
     def is_resting(self) -> bool:
@@ -209,7 +211,7 @@ class Task:
             return 0
         self.pipeline.writer.failures.end_replay()
         if fired := self.wall_timers.fire(limit):
-            self._is_dirty = True
+            self.progress.needs_commit = True
             return fired
         count = self._take_turn(limit)
         if self.calls.held and count:
@@ -234,7 +236,7 @@ class Task:
         if taken is None:
             return 0
         topic, messages = taken
-        self._is_dirty = True
+        self.progress.needs_commit = True
         if topic not in self._merged:  # offsets of merged inputs are computed at commit
             self.next_offsets[topic] = messages[-1].offset() + 1
         self.record_count += len(messages)
@@ -264,7 +266,7 @@ class Task:
     @property
     def is_dirty(self) -> bool:
         """Whether there is anything to commit."""
-        return self._is_dirty or self.progress.needs_commit or self._owes_first_rows
+        return self.progress.needs_commit or self._owes_first_rows
 
     @property
     def has_rows_to_publish(self) -> bool:
@@ -279,14 +281,9 @@ class Task:
         return self.pipeline.may_run if self.pipeline.views else not self.shares.holds_input
 
     @property
-    def is_between_batches(self) -> bool:
-        """Whether it could take a batch now: it neither waits for async calls nor owes a commit."""
-        return not (self.calls.is_waiting or self.calls.owes_commit or self.pipeline.is_flushing)
-
-    @property
     def is_at_commit(self) -> bool:
         """Whether it has done nothing since its last commit, so that its stores are current."""
-        return self.is_between_batches and not self.is_dirty
+        return self.state is RUNNING and not self.is_dirty
 
     @property
     def has_committed_all(self) -> bool:
@@ -299,10 +296,25 @@ class Task:
 
         Returns False if it has to wait for async calls. Commit the task at once if it returns True.
         """
+        has_waited = self.state.is_flushing
+        if not has_waited:
+            self.lifecycle.begin_flush()
+        try:
+            is_complete = self._flush(joint_marks, has_waited=has_waited)
+        except BaseException:  # `app.test()` goes on behind a record that has failed.
+            self.lifecycle.end_flush()
+            if has_waited:
+                self.lifecycle.miss_commit()
+            raise
+        if is_complete:
+            self.lifecycle.end_flush()
+        return is_complete
+
+    def _flush(self, joint_marks: JointMarks | None, *, has_waited: bool) -> bool:
         for name, merged in self._merged.items():
             before = self.next_offsets.get(name, 0)  # it may count markers at the end
             self.next_offsets[name] = max(before, merged.next_offset)
-        if self._owes_first_rows and not self.pipeline.is_flushing:
+        if self._owes_first_rows and not has_waited:
             self._first_rows.add()
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
@@ -353,17 +365,30 @@ class Task:
         self.committed_offsets = dict(self.next_offsets)
         self.shares.written()
         self._stamp.number += 1
-        self._is_dirty = False
         self.progress.written(position, now_s)
         self.is_loaded = self.is_loaded or not self.inputs.is_loading
 
     def announce(self) -> None:
         """Force a commit even without input, to publish the task's owner and producer."""
-        self._is_dirty = True
+        self.progress.needs_commit = True
         self.progress.defer_marks()
+
+    # Rebalances
+
+    def suspend(self) -> None:
+        """Cancel its async calls, and drop buffered input, which is fetched again if it resumes."""
+        self.lifecycle.suspend()
+        self.progress.rewind()
+        self.calls.cancel()
+
+    def resume(self) -> None:
+        """Run again, because its partitions have come back unchanged."""
+        self.lifecycle.resume()
+        self.announce()  # Else nobody could end its transaction if this worker dies.
 
     def close(self) -> None:
         """Cancel its async calls, and close the stores."""
+        self.lifecycle.close()
         self.calls.cancel()
         self.pipeline.release_memory()
         for store in self.stores.values():

@@ -209,7 +209,7 @@ class TaskSet:
         self._cancel_restores()
         for task_id, task in self.running.items():
             assert not task.is_dirty, f"task {task_id} is suspended with uncommitted work"
-            task.forget_input()
+            task.suspend()
         self._suspended.update(self.running)
         self.running.clear()
         self._incomplete.clear()
@@ -312,7 +312,7 @@ class TaskSet:
             is_latest = all(position.commit_number <= number for position in positions.values())
             if is_latest and suspended.committed_offsets == offsets:
                 self.running[task_id] = suspended
-                suspended.announce()  # Else nobody could end its transaction if this worker dies.
+                suspended.resume()
                 return None
             suspended.close()
         sub_topology = self._topology.sub_topologies[task_id.sub_topology]

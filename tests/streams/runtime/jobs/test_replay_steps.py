@@ -93,7 +93,7 @@ def test_a_step_ends_when_its_task_has_to_wait(start):
     app = Failing(start)
     app.ask(*app.letters)
     app.due()
-    app.run.task.calls.owes_commit = True
+    app.run.task.lifecycle.miss_commit()
     app.job.step(app.share, never)
     assert app.calls == [1]
 

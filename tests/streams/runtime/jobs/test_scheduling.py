@@ -13,6 +13,7 @@ from flowlog.streams.runtime.jobs.index import IndexJob
 from flowlog.streams.runtime.jobs.job import Job, Need, follow
 from flowlog.streams.runtime.jobs.scans import CURSOR_BYTES, RowScan
 from flowlog.streams.runtime.jobs.scheduler import WORK_S, Scheduler
+from flowlog.streams.runtime.steps.lifecycle import RUNNING, WAITING
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
 from flowlog.streams.stored.positions import RowCursor, TaskPosition
@@ -58,7 +59,7 @@ class Workshop:
         self.on_commit = lambda: None
 
     def add(self, need, *, works=True, duration_s=0, is_free=True, may_go_on=True, **state):
-        task = Mock(**{"is_between_batches": True, "is_at_commit": True, **state})
+        task = Mock(**{"state": RUNNING, "is_at_commit": True, **state})
         own = {"task": task, "events": self.events, "need": need, "duration_s": duration_s}
         task.shares.all = [
             Mock(is_pending=is_pending, holds_input=False, works=works, **own)
@@ -74,7 +75,8 @@ class Workshop:
             self.events.append("commit")
             self.on_commit()
             for task in self.tasks:
-                task.is_between_batches = task.is_at_commit = True
+                task.state = RUNNING
+                task.is_at_commit = True
 
         self.events.clear()
         self.scheduler.poll(self.tasks)
@@ -83,7 +85,7 @@ class Workshop:
 
 
 DIRTY = {"is_at_commit": False}
-IN_BATCH = {**DIRTY, "is_between_batches": False}
+IN_BATCH = {**DIRTY, "state": WAITING}
 
 
 @pytest.mark.parametrize(
@@ -207,20 +209,19 @@ def test_an_index_is_built_while_any_of_a_tasks_indexes_is_due():
 
 
 @pytest.mark.parametrize(
-    ("is_over", "is_between_batches", "count"),
-    [(never, True, 3), (always, True, 1), (never, False, 1)],
+    ("is_over", "state", "count"),
+    [(never, RUNNING, 3), (always, RUNNING, 1), (never, WAITING, 1)],
 )
-def test_due_results_are_emitted_until_the_time_is_over_or_the_task_waits(
-    is_over, is_between_batches, count
-):
+def test_due_results_are_emitted_until_the_time_is_over_or_the_task_waits(is_over, state, count):
     def emit(limit):
         events.append("emit")
-        share.task.is_between_batches = is_between_batches
+        share.task.state = state
         if events.count("emit") == 3:
             share.stages = []
 
     made, events = tools(), []
     job, share = DueResultsJob(made), Mock(stages=[Mock(), Mock(), Mock(emit_due=emit)])
+    share.task.state = RUNNING
     share.task.pipeline.process_stages = lambda: events.append("process")
     made.steps.maybe_send = lambda task: events.append("send")
     assert (job.need(share), job.step(share, is_over)) == (Need.TURN, True)

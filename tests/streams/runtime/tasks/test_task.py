@@ -17,7 +17,8 @@ def test_input_that_waits_is_forgotten_and_counts_once_when_it_comes_again() -> 
     task.add("lines", messages)
     task.process(limit=1)
     assert task.progress.inputs["lines"].received_offset == 3
-    task.forget_input()
+    task.suspend()
+    task.resume()
     assert task.progress.inputs["lines"].received_offset == 1
     task.add("lines", messages)
     while task.process():
