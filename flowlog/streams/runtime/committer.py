@@ -131,7 +131,7 @@ class Committer:
         return not any(task.calls.is_running or task.calls.has_news for task in leaving)
 
     def _may_end_flush(self, task: Task, released: Collection[TaskId]) -> bool:
-        return task.state.is_flushing and (task.calls.may_go_on or task.id in released)
+        return task.state.is_flushing and (task.id in released or not task.shares.holds_commit)
 
     def _commit(self, tasks: Sequence[Task], released: Collection[TaskId], end_s: float) -> bool:
         links = self._links

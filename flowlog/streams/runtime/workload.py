@@ -126,22 +126,16 @@ class Workload:
 
     @property
     def can_commit(self) -> bool:
-        return any(task.is_dirty and not task.state.is_waiting for task in self._tasks)
+        return any(task.can_commit for task in self._tasks)
 
     @property
     def owes_commit(self) -> bool:
         """Whether async calls, or views that hold rows, go on only after a commit."""
-        return any(
-            (task.state.owes_commit and task.calls.may_go_on)
-            or (task.has_rows_to_publish and not task.shares.holds_input)
-            for task in self._tasks
-        )
+        return any(task.awaits_commit for task in self._tasks)
 
     def changed_rows(self) -> tuple[int, int]:
         """How many rows the next commit covers, and how many of those have expired."""
-        pipelines = [
-            task.pipeline for task in self._tasks if task.is_dirty and not task.state.is_waiting
-        ]
+        pipelines = [task.pipeline for task in self._tasks if task.can_commit]
         dirty_count = sum(pipeline.dirty_count() for pipeline in pipelines)
         return dirty_count, sum(pipeline.expired_count() for pipeline in pipelines)
 

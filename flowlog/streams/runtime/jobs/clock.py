@@ -95,7 +95,9 @@ class ClockJob(Job[ClockShare]):
         due = [share for share in own if share.next_due()]
         if end.clock_ms is not None:
             is_owed = any(
-                share.owes_commit or share.task.shares.holds_input or share.task.has_rows_to_publish
+                share.owes_commit
+                or share.task.shares.holds_input
+                or share.task.shares.awaits_commit
                 for share in own
             )
             end.is_clock_reached = not (due or is_owed)

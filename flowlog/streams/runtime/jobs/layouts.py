@@ -81,7 +81,7 @@ class LayoutShare(Share):
 
     def _hold(self) -> None:
         self.holds_input = self.holds_time = self.holds_handover = bool(self._converting)
-        self.task.pipeline.is_converting = self.holds_input
+        self.holds_steps = self.holds_input
         self.incomplete = frozenset(node.name for node in self._converting)
 
     def position_fields(self) -> Mapping[str, Any]:

@@ -69,7 +69,7 @@ class RowWalks(Share):
             return
         self.holds_input = self.holds_time = bool(self.pending)
         tables = [self._tables[walk.table] for walk in self.pending if walk.migration]
-        self.task.pipeline.is_migrating = bool(tables)
+        self.holds_steps = bool(tables)
         tables += [
             node
             for walk in self.pending

@@ -44,7 +44,7 @@ _LOST: Final = "%s lacks %d records that waited in %s, task %s. They get no resu
 class CallsShare(Share):
     """The job's state in one task, which stores and loads that task's waiting records.
 
-    It holds the task's input and time until the stored rows are read.
+    It holds the task's input, time and steps until the stored rows are read.
     """
 
     def __init__(self, task: Task, job: OpenCallsJob, last: TaskPosition) -> None:
@@ -54,7 +54,7 @@ class CallsShare(Share):
         """By step, as of the last flush."""
         self._settled = last.settled if self._open else {}
         self._was_time_held = False
-        self.holds_input = self.holds_time = self.holds_handover = bool(self._open)
+        self._hold(is_loading=bool(self._open))
         self.start_offset = min((calls.start_offset for calls in self._open.values()), default=0)
         self._rows: dict[bytes, dict[int, bytes]] = {}
         """By prefix and number, what has been read."""
@@ -70,6 +70,12 @@ class CallsShare(Share):
             if stored.has_records and step not in names:
                 raise records_without_step(step, stored)
             self._rows[self._prefix(step, stored)] = {}
+
+    def _hold(self, *, is_loading: bool) -> None:
+        self.holds_input = is_loading
+        self.holds_time = is_loading
+        self.holds_steps = is_loading
+        self.holds_handover = is_loading
 
     def _may_store(self) -> bool:
         """What a job has held back is behind the time of the last commit, until the next one."""
@@ -116,7 +122,7 @@ class CallsShare(Share):
         self._rows.clear()
         calls.unloaded.clear()
         calls.note_offsets(self.task.committed_offsets)
-        self.holds_input = self.holds_time = self.holds_handover = False
+        self._hold(is_loading=False)
         self.task.progress.needs_commit = True
         self.task.shares.refresh()
 

@@ -61,7 +61,6 @@ class ReplayShare(Share):
             around.topology,
             around.partition_counts,
             task.pipeline,
-            task.time_arguments,
             task.shares.of(Backfills),
         )
 

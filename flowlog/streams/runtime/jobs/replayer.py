@@ -15,7 +15,7 @@ from msgspec import UNSET
 from flowlog.client.records import Headers
 from flowlog.streams.progress.marks import HEADER as TIME_HEADER
 from flowlog.streams.runtime.results.step_inputs import NOT_A_RECORD, NOT_KEPT, kept_serde
-from flowlog.streams.runtime.steps.pipeline import Pipeline, TimeArguments
+from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.stored.dead_letters import (
     BACKFILL_ROLE,
@@ -98,14 +98,12 @@ class Replayer:
         topology: Topology,
         counts: Mapping[str, int],
         pipeline: Pipeline,
-        time: TimeArguments,
         backfills: Backfills,
     ) -> None:
         self._backfills = backfills
         self._topology, self._counts = topology, counts
         self._pipeline = pipeline
         self._sub_topology = pipeline.sub_topology
-        self._time = time
         self._runs: dict[tuple[Node, Hashable], Callable[[Sequence[Any]], None]] = {}
 
     def run(self, letter: Letter, request: int, now_ms: int) -> State:
@@ -296,9 +294,9 @@ class Replayer:
     ) -> Callable[[Sequence[Any]], None]:
         key = step, (form, given.only)
         if key not in self._runs and given.only:
-            self._runs[key] = self._pipeline.bind_silent(segment(), step, self._time, given.only)
+            self._runs[key] = self._pipeline.bind_silent(segment(), step, given.only)
         elif key not in self._runs:
-            self._runs[key] = self._pipeline.bind_replay(segment(), step, self._time, topic)
+            self._runs[key] = self._pipeline.bind_replay(segment(), step, topic)
         return self._runs[key]
 
     def _late_downstream(self, step: Node, time_ms: int) -> str:

@@ -62,7 +62,8 @@ class Scheduler:
         back.
         """
         self._barriers.begin_pass()
-        by_job = list(zip(*[task.shares.all for task in tasks], strict=True))
+        # Some tasks have further shares after those of the jobs.
+        by_job = list(zip(*[task.shares.all for task in tasks], strict=False))
         self._pending = [
             job.poll(by_job[index] if by_job else ()) for index, job in enumerate(self._jobs)
         ]
@@ -110,6 +111,6 @@ def _is_ready(task: Task, need: Need, free: Collection[Task]) -> bool:
 
 def _waits_for_commit(task: Task, need: Need) -> bool:
     """Whether a commit would make the task ready. None does while its async calls are running."""
-    if need is Need.NOTHING or not task.calls.may_go_on:
+    if need is Need.NOTHING or task.shares.holds_commit:
         return False
     return not (task.state is RUNNING if need is Need.TURN else task.is_at_commit)

@@ -61,7 +61,7 @@ class BatchWay:
     def __init__(
         self, pipeline: Pipeline, plan: BatchPlan, arguments: Mapping[str, Any], usual: Run
     ) -> None:
-        """`usual` runs the topic's segment, whose `TimeArguments` are `arguments`."""
+        """`usual` runs the topic's segment, whose `Owner.time_arguments` are `arguments`."""
         self._pipeline, self._plan, self._usual = pipeline, plan, usual
         self._topic, segment = plan.source.topic, plan.source.segment
         self._units = [arguments[name] for name in segment.units]

@@ -43,7 +43,6 @@ class OperatorStages:
         around: Surroundings,
         follow: Callable[[Node, Sequence[Any]], None],
         drops: Drops,
-        expects_records: Callable[[], bool],
     ) -> None:
         """`follow` runs the steps after a node over its results."""
         self._pipeline = pipeline
@@ -61,7 +60,7 @@ class OperatorStages:
             cache_entries=around.memory.rows(USUAL_ROW_BYTES),
             pulse=around.pulse,
             topic_ids=around.topic_ids,
-            expects_records=expects_records,
+            expects_records=pipeline.owner.expects_records,
             may_split_causes=lambda: not pipeline.numbers_ids,
             partition_of=pipeline.writer.partition_of,
             is_repartitioned=bool(around.topology.placement.number),
@@ -109,7 +108,7 @@ class OperatorStages:
             on_failure=pipeline.writer.on_failure(node),
             on_retraction=pipeline.unreported.on_retraction(node),
             send=partial(pipeline.writer.send, node),
-            time_before_loop=lambda: pipeline.time_before_loop(node),
+            time_before_loop=partial(pipeline.owner.time_before_loop, node),
             new_ctx=partial(pipeline.new_ctx, node),
             resource=lambda parameter: pipeline.pool.resources.get(parameter),
         )
@@ -121,9 +120,7 @@ class OperatorStages:
 
     def _late_records(self, node: OperatorNode, message: str) -> LateRecords:
         pipeline = self._pipeline
-        return LateRecords(
-            message, node.name, pipeline.id.partition, lambda ms: pipeline.why_late(ms)
-        )
+        return LateRecords(message, node.name, pipeline.id.partition, pipeline.owner.why_late)
 
     def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:
         """Writes late rows to their topic; without one, warns that they are dropped."""

@@ -9,10 +9,10 @@ At a commit, it writes their changed state to the changelogs and then to the sto
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from msgspec import structs
 
@@ -61,8 +61,47 @@ InputsRead = dict[str, tuple[str, int]]
 COMMIT_END_OFFSETS = 16
 """The record that has ended a commit is among the last so many offsets. A marker follows it."""
 
-TimeArguments = Callable[[Segment, str], Mapping[str, Any]]
-"""Returns what a segment needs to keep time. The topic is the one it reads; "" after a stage."""
+
+class Holds(Protocol):
+    """What the task's jobs, such as a backfill, hold back in its steps."""
+
+    @property
+    def holds_steps(self) -> bool:
+        """Whether no step may run, because its store or its queue is not ready."""
+
+    @property
+    def held_times(self) -> Mapping[Node, int]:
+        """The steps whose time is behind the task's."""
+
+    @property
+    def end_times(self) -> Mapping[Node, int]:
+        """The steps whose time is ahead of the task's, because their input has ended."""
+
+    def filling_stores(self) -> Collection[str]:
+        """The stores that still lack earlier rows."""
+
+
+class Owner(Protocol):
+    """What a pipeline asks of its task. It calls no method before `Pipeline.bind`."""
+
+    @property
+    def lifecycle(self) -> Lifecycle:
+        """The task's state, which knows the steps that wait for async calls."""
+
+    @property
+    def shares(self) -> Holds: ...
+
+    def time_arguments(self, segment: Segment, topic: str) -> Mapping[str, Any]:
+        """What a segment needs to keep time. The topic is the one it reads; "" after a stage."""
+
+    def expects_records(self) -> bool:
+        """Whether records in flight may still need a table's current rows."""
+
+    def time_before_loop(self, step: Node) -> int:
+        """The time that a step's records have reached, if the task's time waits for its results."""
+
+    def why_late(self, time_ms: int) -> Lateness:
+        """The likely reason why a record with this time is late."""
 
 
 class Pipeline:
@@ -78,26 +117,22 @@ class Pipeline:
         partition: int,
         *,
         stores: Mapping[str, Store],
-        lifecycle: Lifecycle,
+        owner: Owner,
         stream_time_ms: int,
-        held_times: Mapping[Node, int],
-        end_times: Mapping[Node, int],
-        expects_records: Callable[[], bool],
         open_calls: Mapping[str, OpenCalls],
     ) -> None:
-        """`expects_records`: whether records in flight may still need a table's current rows."""
-        self._around, topology, runner = around, around.topology, around.pool
+        """`open_calls`: by step, the waiting records that the last commit has stored."""
+        topology = around.topology
+        self._around = around
+        self.owner = owner
+        self._holds = owner.shares
         self.sub_topology = sub_topology
-        self.lifecycle = lifecycle
+        self.lifecycle = owner.lifecycle
         self.id = TaskId(sub_topology.number, partition)
-        self.stores, self.wall_clock = stores, around.wall_clock
+        self.stores = stores
+        self.wall_clock = around.wall_clock
         self.stream_time_ms = stream_time_ms
         """Records advance it. The task may too."""
-        self._held_times, self._end_times = held_times, end_times
-        self.time_before_loop: Callable[[Node], int] = lambda step: -1
-        """The task sets it; see `MarkWriter.time_before_loop`."""
-        self.why_late: Callable[[int], Lateness] = lambda time_ms: "disorder"
-        """The task sets it; see `Hindrances.why_late`."""
         self.tally = Tally()
         """What it has counted since the last commit."""
         self.writer = StepWriter(
@@ -111,9 +146,11 @@ class Pipeline:
                 around.topic_ids,
                 has_transactions=around.has_transactions,
             )
-        self.views = ViewsTask(sub_topology, around.wall_clock) if sub_topology.channels else None
-        self.pool = runner
-        self.calls = TaskCalls(topology, sub_topology, runner, open_calls)
+        self.views: ViewsTask | None = None
+        if sub_topology.channels:
+            self.views = ViewsTask(sub_topology, around.wall_clock, self._holds.filling_stores)
+        self.pool = around.pool
+        self.calls = TaskCalls(topology, sub_topology, around.pool, open_calls)
         self.old_records = OldRecords(around.erased, topology, sub_topology)
         self.outputs.before_send = self.old_records.before_send
         self.writer.failures.is_erased = self.old_records.is_old_failure
@@ -133,17 +170,13 @@ class Pipeline:
         for name in stores:
             if rewrite := around.rewrites.get((name, partition)):
                 rewrite.cancel()  # Its last rows may have been rolled back.
-        self.is_migrating = False
-        """While it is, no operator runs: it could not read its store."""
-        self.is_converting = False
-        """Likewise, while a store gives up its panes."""
         self.migrated: dict[str, Flushed] = {}
         """By store, the rows that the next commit replaces."""
         self._flushed: dict[str, Flushed] = {}
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
         """The segment downstream of each stage; bound once all stages exist."""
         self.list_paths = around.list_paths
-        self._operators = OperatorStages(self, around, self.follow, self._drops, expects_records)
+        self._operators = OperatorStages(self, around, self.follow, self._drops)
         self._stages: dict[Node, TaskStage] = {
             stage.node: self._async_stage(stage.node)
             if isinstance(stage.node, MapNode)
@@ -156,7 +189,7 @@ class Pipeline:
         self._joins = [stage for stage in self.operator_stages if outlasts_silence(stage.node)]
         self.is_expiring = False
         """Whether a step has rows left to delete, convert or evict, for which it needs a commit."""
-        self.set_times(held_times, end_times)
+        self.apply_holds()
         self.takes_frames = any(node.takes_frames for node in self._stages)
         self.wants_long_batches = any(
             stage.operator.wants_long_batches for stage in self.operator_stages
@@ -183,26 +216,26 @@ class Pipeline:
             source.topic.name for source in sub_topology.sources if source.is_one_by_one
         }
 
-    def bind(self, time_arguments: TimeArguments) -> None:
+    def bind(self) -> None:
         """Connect the generated code to the stages, the outputs and the task's time."""
         for index, stage in enumerate(self.sub_topology.stages, 1):
-            run = self._bind(stage.segment, stage.node, time_arguments)
+            run = self._bind(stage.segment, stage.node)
             if stage.is_one_by_one:
                 run = partial(self._run_one_by_one, run, self._in_order[index:])
             self._followers[stage.node] = run
         for source in self.sub_topology.sources:
             topic = source.topic.name
-            self._runs[topic] = self._bind(source.segment, source.node, time_arguments, topic)
+            self._runs[topic] = self._bind(source.segment, source.node, topic)
         if self.views is not None:
-            self._bind_channels(time_arguments)
+            self._bind_channels()
         elif self.writer.traces is None:
-            self._bind_ways(time_arguments)
+            self._bind_ways()
 
-    def _bind_channels(self, time_arguments: TimeArguments) -> None:
+    def _bind_channels(self) -> None:
         """Let the steps that read the channels take what the inbox emits."""
         [gather_topic] = self.sub_topology.topics
         runs = {
-            source.topic.name: self._bind(source.segment, source.node, time_arguments, gather_topic)
+            source.topic.name: self._bind(source.segment, source.node, gather_topic)
             for source in self.sub_topology.channels
         }
 
@@ -219,14 +252,14 @@ class Pipeline:
             run((row,))
             self._process(later)
 
-    def _bind_ways(self, time_arguments: TimeArguments) -> None:
+    def _bind_ways(self) -> None:
         """See `batch_ways`."""
         for stage in self.operator_stages:
             if isinstance(stage.operator, FrameStep):
                 stage.operator.writers = writers_of(stage.node, self.outputs)
         if plan := plan_batches(self._around.topology, self.sub_topology):
             topic = plan.source.topic.name
-            arguments = time_arguments(plan.source.segment, topic)
+            arguments = self.owner.time_arguments(plan.source.segment, topic)
             way = FrameWay if plan.frame_step else ColumnWay
             self._runs[topic] = way(self, plan, arguments, self._runs[topic]).run
             self.takes_columns = True
@@ -235,20 +268,19 @@ class Pipeline:
         self,
         segment: Segment,
         origin: Node,
-        time_arguments: TimeArguments,
         targets: tuple[str, ...],
     ) -> Callable[[Sequence[Any]], None]:
         """Bind a segment for records that only the targets of a backfill lack: `ctx.send` writes nothing."""
         silent: dict[str, Any] = {"fail": self.writer.on_segment_failure(segment, origin, targets)}
         for parameter, (_, serde) in segment.contexts.items():
             silent[parameter] = Ctx(serde, lambda *record: lambda: None)
-        return self._bind(segment, origin, time_arguments, replaced=silent)
+        return self._bind(segment, origin, replaced=silent)
 
     def bind_replay(
-        self, segment: Segment, step: Node, time_arguments: TimeArguments, topic: str
+        self, segment: Segment, step: Node, topic: str
     ) -> Callable[[Sequence[Any]], None]:
         """Bind a segment for dead letters or stored rows, which no look-ahead has seen."""
-        return self._bind(segment, step, time_arguments, topic, looks_ahead=False)
+        return self._bind(segment, step, topic, looks_ahead=False)
 
     def set_follower(self, node: Node, run: Callable[[Sequence[Any]], None]) -> None:
         """Replace the code that gets what a stage emits."""
@@ -256,11 +288,11 @@ class Pipeline:
 
     # Work
 
-    def set_times(self, held_times: Mapping[Node, int], end_times: Mapping[Node, int]) -> None:
-        """Keep these steps at earlier and at later times than the task's; the others follow it again."""
-        self._held_times, self._end_times = held_times, end_times
+    def apply_holds(self) -> None:
+        """Give the stages the times that `Holds` has for them now; the others follow the task's again."""
         for stage in self.operator_stages:
-            stage.held_ms, stage.end_ms = held_times.get(stage.node), end_times.get(stage.node)
+            stage.held_ms = self._holds.held_times.get(stage.node)
+            stage.end_ms = self._holds.end_times.get(stage.node)
 
     def set_join_time(self, time_ms: int | None) -> None:
         """Give its joins the task's `JoinTime`; None if that is the stream time."""
@@ -270,8 +302,10 @@ class Pipeline:
 
     def time_of(self, node: Node) -> int:
         """The stream time that a step sees."""
-        time_ms = max(self.calls.time_of(node, self.stream_time_ms), self._end_times.get(node, -1))
-        return min(time_ms, self._held_times.get(node, time_ms))
+        time_ms = max(
+            self.calls.time_of(node, self.stream_time_ms), self._holds.end_times.get(node, -1)
+        )
+        return min(time_ms, self._holds.held_times.get(node, time_ms))
 
     def run(self, topic: str, messages: Sequence[Any]) -> None:
         """Process messages of a topic. The steps in `calls.held` wait for `process_stages`."""
@@ -307,7 +341,7 @@ class Pipeline:
     @property
     def may_run(self) -> bool:
         """Whether its steps can read their stores, and have their waiting records."""
-        return not (self.is_migrating or self.is_converting or self.calls.unloaded)
+        return not self._holds.holds_steps
 
     def follow(self, node: Node, rows: Sequence[Any]) -> None:
         """Run the steps after a stage over its results."""
@@ -547,7 +581,6 @@ class Pipeline:
         self,
         segment: Segment | None,
         origin: Node,
-        time_arguments: TimeArguments,
         topic: str = "",
         replaced: Mapping[str, Any] | None = None,
         *,
@@ -557,7 +590,7 @@ class Pipeline:
         if segment is None:
             return lambda rows: None
         bound = segment
-        arguments = {**bound.constants, **time_arguments(bound, topic)}
+        arguments = {**bound.constants, **self.owner.time_arguments(bound, topic)}
         arguments["fail"] = self.writer.on_segment_failure(bound, origin)
         arguments["pulse"] = self._around.pulse
         arguments["dropped"] = self._drops.without_value

@@ -47,7 +47,13 @@ class _View:
 class ViewsTask:
     """The part of a `Pipeline` that only the views' task has."""
 
-    def __init__(self, sub_topology: SubTopology, wall_clock: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        sub_topology: SubTopology,
+        wall_clock: Callable[[], int],
+        filling_stores: Callable[[], Collection[str]],
+    ) -> None:
+        """`filling_stores` returns the stores that a backfill has yet to bring rows to."""
         self._held_nodes = {
             node.held_table: node for node in sub_topology.stores if node.held_table
         }
@@ -55,8 +61,7 @@ class ViewsTask:
         self._now_ms = wall_clock()
         self._views: dict[str, _View] = {}
         self._clocks: list[OperatorStage] = []
-        self.filling: Callable[[], Collection[str]] = lambda: ()
-        """The stores that a backfill has yet to bring rows to. The task sets it."""
+        self._filling_stores = filling_stores
 
     def stores_for(self, node: Node, stores: Mapping[str, Store]) -> Mapping[str, Store]:
         """The task's stores as a step's operator sees them."""
@@ -132,7 +137,7 @@ class ViewsTask:
         return view is None or bool(view.held.stored_hold)
 
     def _is_filling(self, view: _View) -> bool:
-        names = self.filling()
+        names = self._filling_stores()
         return bool(names) and any(stage.node.name in names for stage in view.stages)
 
     def _exchange(self, view: _View, flushed: Flushed) -> None:

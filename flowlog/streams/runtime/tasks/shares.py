@@ -1,11 +1,13 @@
-"""The state that long-running jobs, such as backfills and migrations, keep in each task.
+"""The one interface through which work in a task holds back its input, time, commits or queries.
 
-That state is the job's *share*. It may pause the task's input, time or queries. See `jobs.job`.
+Such work has a *share* in the task. Each long-running job, such as a backfill, has one in every task; see
+`jobs.job`. Async steps and gathered views have one in the tasks that run them; see `step_shares`.
+The task and the worker's loop ask `Shares` for the sum, and need not know who holds what.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from flowlog.streams.stored.positions import TaskPosition
@@ -16,24 +18,28 @@ if TYPE_CHECKING:
 
 
 class Share:
-    """The state that one long-running job, such as a backfill, keeps in one task.
+    """The state that a job, the async steps or the gathered views keep in one task.
 
     It ends with the task, as does the work that is not committed.
 
-    It is made before the task has its steps. After a change of what it holds back, it calls
-    `Shares.refresh`.
+    A job's share is made before the task has its steps. After a change of what it holds back, it calls
+    `Shares.refresh`. Holds that change with each record are polled instead.
     """
 
     holds_input = False
     """Whether the task takes no input, and fires no timers."""
     holds_time = False
     """Whether the task's stream time stands still too, so that only jobs change its stores."""
+    holds_steps = False
+    """Whether no step may run, not even in a flush, because its store or its queue is not ready."""
     holds_handover = False
     """Whether the next version of the app has to wait before it takes over the task."""
     has_input_ended = False
     """Whether no more input will come, so that `emit=fl.every(...)` holds nothing back."""
     incomplete: frozenset[str] = frozenset()
     """The tables that must not be queried."""
+    is_polled = False
+    """Whether the task asks it for the polled holds below. That costs time in each pass of the loop."""
 
     def __init__(self, task: Task) -> None:
         self.task = task
@@ -51,6 +57,34 @@ class Share:
         """The steps whose time is ahead of the task's, because no more records will come."""
         return {}
 
+    # Polled holds
+
+    @property
+    def pauses_input(self) -> bool:
+        """Whether the task takes no input, and fires no timers. Unlike `holds_input`, jobs ignore it."""
+        return False
+
+    @property
+    def holds_commit(self) -> bool:
+        """Whether the task waits for work that has not ended, so that a commit could not include it."""
+        return False
+
+    @property
+    def awaits_commit(self) -> bool:
+        """Whether its work goes on only after a commit."""
+        return False
+
+    @property
+    def owes_records(self) -> bool:
+        """Whether results of earlier input are still to come."""
+        return False
+
+    def has_answer(self, table: str) -> bool:
+        """Whether a table may be queried. Any thread may ask."""
+        return True
+
+    # Events of the task
+
     def start(self) -> None:
         """The task has its steps, and is about to run."""
 
@@ -59,10 +93,10 @@ class Share:
         return messages
 
     def flush(self) -> None:
-        """The task's steps are flushed: add the job's own rows to the outputs."""
+        """The task's steps are flushed: add the share's own rows to the outputs."""
 
     def position_fields(self) -> Mapping[str, Any]:
-        """The fields of `TaskPosition` that the next commit gets from this job."""
+        """The fields of `TaskPosition` that the next commit gets from this share."""
         return {}
 
     def written(self) -> None:
@@ -72,7 +106,7 @@ class Share:
 S = TypeVar("S", bound=Share)
 
 JoinJobs = Callable[["Task", TaskPosition], Sequence[Share]]
-"""Makes the shares of a new task from its last commit."""
+"""Makes the jobs' shares of a new task from its last commit."""
 
 
 class Shares:
@@ -80,7 +114,9 @@ class Shares:
 
     def __init__(self, task: Task, shares: Sequence[Share]) -> None:
         self.all = tuple(shares)
+        """The jobs' shares in the order of the jobs, and after `start` those of the steps."""
         self._task = task
+        self._polled: Sequence[Share] = ()
         self._add_up()
 
     def of(self, kind: type[S]) -> S:
@@ -91,7 +127,41 @@ class Shares:
     def is_filling(self) -> bool:
         return any(share.is_filling for share in self.all)
 
-    def start(self) -> None:
+    def filling_stores(self) -> Collection[str]:
+        """The stores that a job has yet to bring earlier rows to."""
+        return self.incomplete if self.is_filling else ()
+
+    @property
+    def takes_input(self) -> bool:
+        """Whether no share holds or pauses the task's input."""
+        if self.holds_input:
+            return False
+        return not (self._polled and any(share.pauses_input for share in self._polled))
+
+    @property
+    def holds_commit(self) -> bool:
+        return any(share.holds_commit for share in self._polled)
+
+    @property
+    def awaits_commit(self) -> bool:
+        return bool(self._polled) and any(share.awaits_commit for share in self._polled)
+
+    @property
+    def owes_records(self) -> bool:
+        """Whether a job or a step has records to come that need no further input."""
+        if self.holds_input or self.is_filling:
+            return True
+        return any(share.owes_records for share in self._polled)
+
+    def has_answer(self, table: str) -> bool:
+        if table in self.incomplete:
+            return False
+        return all(share.has_answer(table) for share in self._polled)
+
+    def start(self, of_steps: Sequence[Share]) -> None:
+        """The task has its steps now, and these are their shares."""
+        self.all += tuple(of_steps)
+        self._polled = [share for share in self.all if share.is_polled]
         for share in self.all:
             share.start()
         self.refresh()
@@ -100,7 +170,7 @@ class Shares:
         """Apply what the shares hold back now."""
         self._add_up()
         self._task.progress.is_held = self.holds_time
-        self._task.pipeline.set_times(self.held_times, self.end_times)
+        self._task.pipeline.apply_holds()
 
     def receive(self, topic: str, messages: Sequence[Any]) -> Sequence[Any]:
         for share in self.all:
@@ -124,6 +194,7 @@ class Shares:
     def _add_up(self) -> None:
         self.holds_input = any(share.holds_input for share in self.all)
         self.holds_time = any(share.holds_time for share in self.all)
+        self.holds_steps = any(share.holds_steps for share in self.all)
         self.holds_handover = any(share.holds_handover for share in self.all)
         self.has_input_ended = any(share.has_input_ended for share in self.all)
         self.incomplete = frozenset[str]().union(*(share.incomplete for share in self.all))

@@ -7,8 +7,9 @@ from typing import Any, NamedTuple
 
 from flowlog.streams.connectors.answer_marks import GOES_ON, NEXT_COMMIT
 from flowlog.streams.operators.gathering.held_rows import HeldRows
-from flowlog.streams.runtime.steps.pipeline import Pipeline
+from flowlog.streams.runtime.results.outputs import Outputs
 from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.views_task import ViewsTask
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 
 BindRows = Callable[[StoreNode, Collection[Node]], Callable[[Sequence[Any]], None]]
@@ -29,23 +30,26 @@ class SinkAnswers:
     Those whose topic has several partitions are left out: each partition is written by itself.
     """
 
-    def __init__(self, around: Surroundings, pipeline: Pipeline, bind_rows: BindRows) -> None:
-        self._pipeline, self._bind_rows = pipeline, bind_rows
+    def __init__(
+        self, around: Surroundings, views: ViewsTask, outputs: Outputs, bind_rows: BindRows
+    ) -> None:
+        self._views = views
+        self._outputs = outputs
+        self._bind_rows = bind_rows
         self._sinks = [
             _Sink(sink.topic.name, sink.table, sink.node)
-            for sink in (around.topology.answer_sinks() if pipeline.views else ())
+            for sink in around.topology.answer_sinks()
             if sink.table and sink.node and around.partition_counts.get(sink.topic.name) == 1
         ]
 
     def mark(self) -> None:
         """After a flush, mark the rows that the commit is about to send."""
         for sink in self._sinks:
-            assert self._pipeline.views is not None, sink.topic
-            if (held := self._pipeline.views.held_rows_of(sink.table.name)) is not None:
+            if (held := self._views.held_rows_of(sink.table.name)) is not None:
                 self._mark(sink, held)
 
     def _mark(self, sink: _Sink, held: HeldRows) -> None:
-        outputs = self._pipeline.outputs
+        outputs = self._outputs
         if held.is_publishing:
             outputs.add_header(sink.topic, NEXT_COMMIT)
         elif outputs.has_rows(sink.topic):

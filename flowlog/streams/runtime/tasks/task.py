@@ -22,6 +22,7 @@ from flowlog.streams.progress.plan import Plan
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
+from flowlog.streams.progress.waits import Lateness
 from flowlog.streams.refusals import kept_table_queried
 from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.steps.lifecycle import RUNNING, Lifecycle, TaskState
@@ -41,7 +42,7 @@ from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .first_rows import FirstRows
 from .shares import JoinJobs, Shares
-from .sink_answers import SinkAnswers
+from .step_shares import step_shares
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
@@ -88,11 +89,8 @@ class Task:
             sub_topology,
             partition,
             stores=self.stores,
-            lifecycle=self.lifecycle,
+            owner=self,
             stream_time_ms=position.stream_time_ms,
-            held_times=self.shares.held_times,
-            end_times=self.shares.end_times,
-            expects_records=self.expects_records,
             open_calls=position.calls_of(topics),
         )
         self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
@@ -128,8 +126,6 @@ class Task:
         )
         if around.idle_clock_ms is not None:
             self.progress.idleness.clock_ms = around.idle_clock_ms
-        self.pipeline.time_before_loop = self.progress.marks.time_before_loop
-        self.pipeline.why_late = self.progress.hindrances.why_late
         self.times = TimeChecks(self, topology.time_rules, tasks, position.first_times)
         self.external_topics = [topic for topic in topics if topic not in plan.reads]
         """Its inputs, except repartition topics."""
@@ -138,12 +134,9 @@ class Task:
         self._stamp = CommitStamp(sub_topology, position, now_ms=wall_clock())
         self._stream_topics = topology.stream_topics()
         self._has_repartitions = bool(plan.reads or plan.writes)
-        self.pipeline.bind(self.time_arguments)
-        self.shares.start()
+        self.pipeline.bind()
+        self.shares.start(step_shares(self, around))
         self._first_rows = FirstRows(self.pipeline)
-        self._sink_answers = SinkAnswers(around, self.pipeline, self.bind_rows)
-        if (views := self.pipeline.views) is not None:
-            views.filling = lambda: self.shares.incomplete if self.shares.is_filling else ()
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.hindrances.waits_for, wall_clock
         )
@@ -169,11 +162,7 @@ class Task:
         """Whether one of its tables can be queried. Raises StateError if a rebuild leaves it out."""
         if any(node.has_store and node.name == table for node in self._topology.off):
             raise kept_table_queried(table)
-        views = self.pipeline.views
-        is_filled = table not in self.shares.incomplete and (
-            views is None or views.has_answer(table)
-        )
-        return self.is_loaded and is_filled
+        return self.is_loaded and self.shares.has_answer(table)
 
     def last_answer_of(self, table: str) -> StoreSnapshot | None:
         """See `ViewsTask.last_answer_of`."""
@@ -205,9 +194,7 @@ class Task:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
-        if self.shares.holds_input or (self.calls.stages and self.calls.is_full):
-            return 0
-        if self.has_rows_to_publish:
+        if not self.shares.takes_input:
             return 0
         self.pipeline.writer.failures.end_replay()
         if fired := self.wall_timers.fire(limit):
@@ -269,9 +256,17 @@ class Task:
         return self.progress.needs_commit or self._owes_first_rows
 
     @property
-    def has_rows_to_publish(self) -> bool:
-        """Whether it takes no input until commits have published the rows that its views hold."""
-        return self.pipeline.views is not None and self.pipeline.views.awaits_commit
+    def can_commit(self) -> bool:
+        """Whether there is anything to commit, and no step waits for async calls."""
+        return self.is_dirty and not self.state.is_waiting
+
+    @property
+    def awaits_commit(self) -> bool:
+        """Whether it has work that goes on after a commit, and no sooner."""
+        shares = self.shares
+        if self.state.owes_commit and not shares.holds_commit:
+            return True
+        return shares.awaits_commit and not shares.holds_input
 
     @property
     def _owes_first_rows(self) -> bool:
@@ -288,8 +283,7 @@ class Task:
     @property
     def has_committed_all(self) -> bool:
         """Whether it `is_at_commit`, and neither a call nor a job owes it records."""
-        is_owed = self.shares.holds_input or self.shares.is_filling or self.calls.is_running
-        return self.is_at_commit and not (is_owed or self.calls.has_records)
+        return self.is_at_commit and not self.shares.owes_records
 
     def flush(self, joint_marks: JointMarks | None = None) -> bool:
         """Encode what changed: changelog rows, updates and marks of time go to the outputs.
@@ -319,10 +313,7 @@ class Task:
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
         self.shares.flush()
-        self._sink_answers.mark()
         self.outputs.end_parcel()
-        if self.calls.stages:
-            self.progress.marks.call_holds = self.calls.mark_holds()
         self.progress.write_marks(joint_marks)
         return True
 
@@ -394,21 +385,29 @@ class Task:
         for store in self.stores.values():
             store.close()
 
-    def expects_records(self) -> bool:
-        """Whether in-flight records may still need the current rows of this task's tables."""
-        return self.is_loaded and self.progress.expects_loop_records
-
-    # Wiring
+    # What its steps ask
 
     def bind_rows(
         self, table: StoreNode, steps: Collection[Node]
     ) -> Callable[[Sequence[Any]], None]:
         """The function that hands updates of a table to some of the steps after it."""
         segment = compile_rows(self.sub_topology, table, steps)
-        return self.pipeline.bind_replay(segment, table, self.time_arguments, "")
+        return self.pipeline.bind_replay(segment, table, "")
+
+    def expects_records(self) -> bool:
+        """Whether in-flight records may still need the current rows of this task's tables."""
+        return self.is_loaded and self.progress.expects_loop_records
+
+    def time_before_loop(self, step: Node) -> int:
+        """The time that a step's records have reached, if the task's time waits for its results."""
+        return self.progress.marks.time_before_loop(step)
+
+    def why_late(self, time_ms: int) -> Lateness:
+        """The likely reason why a record with this time is late."""
+        return self.progress.hindrances.why_late(time_ms)
 
     def time_arguments(self, segment: Segment, topic: str) -> dict[str, Any]:
-        """See `TimeArguments`."""
+        """What generated code needs to keep and check time. `topic`: its input; "" after a stage."""
         arguments: dict[str, Any] = self.progress.time_functions(topic)
         arguments["set_aside"] = self.times.set_aside
         arguments["version"] = lambda: (self.stream_time_ms, self._stamp.number)

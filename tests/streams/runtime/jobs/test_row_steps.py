@@ -443,11 +443,7 @@ def test_walks_pass_on_each_row_once_and_hold_the_task_until_their_commit(start,
             assert share.position_fields()["walks"][0].cursor == RowCursor(b"b", 1)
     assert (job.poll([share]), job.need(share), share.is_filling) == ([share], None, False)
     share.written()
-    assert (job.poll([share]), share.holds_time, run.task.pipeline.is_migrating) == (
-        [],
-        False,
-        False,
-    )
+    assert (job.poll([share]), share.holds_time, share.holds_steps) == ([], False, False)
 
 
 def test_the_walks_of_removed_tables_and_steps_are_forgotten(start):
@@ -457,7 +453,7 @@ def test_the_walks_of_removed_tables_and_steps_are_forgotten(start):
 
 def test_a_migration_keeps_its_table_from_queries_and_waits_for_the_cluster(start):
     run, job, share = walking(start, RowWalk("seen", "m"))
-    assert (share.incomplete, run.task.pipeline.is_migrating) == ({"seen"}, True)
+    assert (share.incomplete, share.holds_steps) == ({"seen"}, True)
     admin = run.session.links.quick_admin
     working, admin.positions = admin.positions, away
     next_pass(run)
@@ -524,6 +520,7 @@ def test_a_migration_converts_each_row_once_and_names_the_row_that_fails(start, 
     share = job_of(run, MigrationJob).join(
         run.task, TaskPosition(walks=(RowWalk("spent", node.migrations[0].id),))
     )
+    run.task.shares.all += (share,)
     share.start()
     while share.pending:
         try:

@@ -1,0 +1,71 @@
+"""What a task's async steps and its gathered views hold back, as the shares that jobs also have."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.views_task import ViewsTask
+
+from .shares import Share
+from .sink_answers import SinkAnswers
+
+if TYPE_CHECKING:
+    from .task import Task
+
+
+class AsyncStepsShare(Share):
+    """The share of a task's async steps, whose records wait in queues for their calls."""
+
+    is_polled = True
+
+    @property
+    def pauses_input(self) -> bool:
+        return self.task.calls.is_full
+
+    @property
+    def holds_commit(self) -> bool:
+        return not self.task.calls.may_go_on
+
+    @property
+    def owes_records(self) -> bool:
+        return self.task.calls.is_running or self.task.calls.has_records
+
+    def flush(self) -> None:
+        """Keep the time that other tasks are told behind the waiting records."""
+        self.task.progress.marks.call_holds = self.task.calls.mark_holds()
+
+
+class ViewsShare(Share):
+    """The share of gathered views, which hold their rows until these form a true answer."""
+
+    is_polled = True
+
+    def __init__(self, task: Task, views: ViewsTask, around: Surroundings) -> None:
+        super().__init__(task)
+        self._views = views
+        self._sink_answers = SinkAnswers(around, views, task.outputs, task.bind_rows)
+
+    @property
+    def pauses_input(self) -> bool:
+        return self._views.awaits_commit
+
+    @property
+    def awaits_commit(self) -> bool:
+        return self._views.awaits_commit
+
+    def has_answer(self, table: str) -> bool:
+        return self._views.has_answer(table)
+
+    def flush(self) -> None:
+        self._sink_answers.mark()
+
+
+def step_shares(task: Task, around: Surroundings) -> list[Share]:
+    """The shares that a task's steps need. Most tasks have none."""
+    shares: list[Share] = []
+    if task.pipeline.views is not None:
+        shares.append(ViewsShare(task, task.pipeline.views, around))
+    if task.calls.stages:
+        shares.append(AsyncStepsShare(task))
+    return shares
