@@ -75,7 +75,7 @@ def flush_with_probe(views):
         rows = {
             node.name: [
                 (key, stored and _row_of(node, stored))
-                for key, stored in task.pipeline._flushed[node.name].changes
+                for key, stored in task.pipeline.store_writer._flushed[node.name].changes
             ]
             for node in nodes
         }

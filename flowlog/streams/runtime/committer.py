@@ -299,7 +299,7 @@ class Committer:
         written = {
             Partition(topic, task.partition): (task, store)
             for task in tasks
-            for store, topic in task.pipeline.written_changelogs().items()
+            for store, topic in task.pipeline.store_writer.written_changelogs().items()
         }
         try:
             ends = self._links.admin.end_offsets(written)
@@ -307,7 +307,7 @@ class Committer:
             for partition, end in ends.items():
                 task, store = written[partition]
                 if ahead.get(task.id) == 0:  # else somebody else may have written to the changelog
-                    task.pipeline.note_changelog_end(store, end)
+                    task.pipeline.store_writer.note_changelog_end(store, end)
         except ClientError as error:
             log.warning(
                 "%s: a restart will restore more than it has to: %s", self._links.app, error

@@ -1,6 +1,17 @@
 """Runs a stateless step whose user function is called concurrently, in the worker's `CallPool`.
 
-A *stage* is a step of a task that buffers rows and emits results.
+A *stage* is a step of a task that buffers rows and emits results. A row takes one of three ways:
+
+    the function never suspends     the task thread calls it      --> the result is emitted at once
+    `LookAhead` has seen the row    its call has ended already    --> the result is emitted at once
+    any other row                   it waits in the queue, while  --> the result is emitted in a
+                                    the pool runs its call            later turn of the stage
+
+The base class, `CallQueue`, keeps that queue, emits the results in order, and stores the waiting records
+with each commit. If it cannot store them, the whole task waits until the queue is empty.
+
+`LookAhead` starts calls for messages that the task has buffered, but not taken. A commit stores their
+results too (`keep_results`), so that a restart need not call again (`recall`).
 
 A *lane* is a sequence of calls that must run one after the other, such as those of one key.
 """
@@ -60,17 +71,14 @@ def may_suspend(function: AsyncFunction) -> bool:
 class AsyncStage(CallQueue):
     """The stage that runs a stateless async step.
 
-    It submits a call to the worker's pool for each row as it comes.
-
-    The pool's lanes keep a key's calls in order.
-
-    Two kinds of rows need no queue, because their calls have ended when the stage gets to them: those
-    that `LookAhead` has seen, and those of a function that never suspends, which the task thread calls.
+    It submits a call to the worker's pool for each row as it comes. A row's value is the tuple of the
+    function's arguments. An `Item` wraps those if the call needs more, such as retries or a `ctx`.
     """
 
     def __init__(self, node: MapNode, tools: CallTools, pulse: Pulse, *, has_stored: bool) -> None:
         """`has_stored`: earlier code, whose function may have suspended, has left records."""
-        function, options = node.function, node.options
+        function = node.function
+        options = node.options
         needs_pool = bool(options.needing_pool or function.resources or has_stored)
         self.may_suspend = needs_pool or may_suspend(function.call)
         self._is_bare = function.form is Form.COROUTINE and not (
@@ -91,16 +99,18 @@ class AsyncStage(CallQueue):
         self._gives_many = function.form is Form.GENERATOR and options.batch is None
         self._ordered = node.ordered
         self._gets_latest_rows = node.parents[0].emits_latest_rows
+        """Whether its input is a table's updates, of which a later one may replace an earlier."""
         self._update_calls: dict[bytes | None, Call] = {}
         """If so, by key, the last call that has not ended."""
         self._pulse = pulse
+        """Lets the worker's watchdog look between two calls on the task thread."""
 
     def process(self, stream_time_ms: int) -> None:
         """Queue the new rows, and emit the finished results.
 
         If `is_waiting` afterwards, call it again before any later stage gets its turn.
         """
-        if self._needs_start:
+        if self._needs_start:  # Its records were loaded from a commit, or their calls cancelled.
             self._start_again()
         if self.inputs[0]:
             self._take_rows(stream_time_ms)
@@ -118,13 +128,16 @@ class AsyncStage(CallQueue):
         self._set_waiting(must_wait and bool(self.records))
 
     def poll(self) -> None:
+        """Start a batch of calls that has waited long enough, or cannot grow."""
         super().poll()
         if self.batcher is not None and self.records:
             is_leaving = self._pool.now_s() < self.leave_by_s
             self.batcher.maybe_flush(may_grow=not (self.is_full or is_leaving))
 
     def _take_rows(self, stream_time_ms: int) -> None:
-        rows, ended = self.inputs[0].copy(), self.calls
+        """Send each buffered row on one of the three ways."""
+        rows = self.inputs[0].copy()
+        ended = self.calls
         self.inputs[0].clear()
         self.calls = []
         self._tools.counts["records"] += len(rows)
@@ -143,21 +156,27 @@ class AsyncStage(CallQueue):
 
         Otherwise the queue would fill with outdated values of a busy key.
         """
-        call = self._update_calls.get(row[0])
+        key, values, timestamp_ms, message, time_ms, headers = row
+        call = self._update_calls.get(key)
         if (
-            row[3] is not None
+            message is not None
             or call is None
             or call not in self._running
             or not self._running[call].is_stored
         ):
             return False
-        record, id_number = self._running[call], self._tools.ids.next_number(None)
-        kept = row[0], copies_of(row[1]), *row[2:]
-        if not self._pool.replace_arguments(call, self.new_call(*row[:4], id_number).arguments):
+        record = self._running[call]
+        id_number = self._tools.ids.next_number(None)
+        kept = key, copies_of(values), timestamp_ms, message, time_ms, headers
+        arguments = self.new_call(key, values, timestamp_ms, message, id_number).arguments
+        if not self._pool.replace_arguments(call, arguments):
             return False
-        record.row, record.id_number, record.id, record.is_stored = kept, id_number, "", False
+        record.row = kept
+        record.id_number = id_number
+        record.id = ""
+        record.is_stored = False
         self._size_bytes -= record.size_bytes
-        record.size_bytes = size_of(row[1])
+        record.size_bytes = size_of(values)
         self._size_bytes += record.size_bytes
         return True
 
@@ -171,14 +190,14 @@ class AsyncStage(CallQueue):
         message: Any,
         number: int = 0,
     ) -> Call:
-        """The call for a record; see `RecordIds` for its `number`. It is not started."""
+        """The call for a record; its `number` goes into `ctx.id`. It is not started."""
         if not self._is_bare:
             tools = self._tools
             item = Item(key, values, timestamp_ms, message, number, tools.ids, tools.prepare_send)
             if tools.traces is not None:
                 item.trace = tools.traces.context_of(self.node, key, message)
             values = (item,)
-        elif TRAIL.calls_left and self.may_suspend:
+        elif TRAIL.calls_left and self.may_suspend:  # A crash report names the message.
             return Call(self.caller, self._lane(key), values, message=message)
         return Call(self.caller, self._lane(key), values)
 
@@ -195,6 +214,7 @@ class AsyncStage(CallQueue):
             self.batcher.add(calls)
 
     def _start(self, records: Sequence[OpenRecord]) -> None:
+        """Call the function for queued records. Each keeps a copy, as the call may change its values."""
         calls = []
         for record in records:
             if record.is_called:
@@ -213,18 +233,24 @@ class AsyncStage(CallQueue):
         self.start(calls)
 
     def _take_end(self, call: Call, record: OpenRecord) -> None:
-        record.is_called = record.is_done = True
-        if self._update_calls.get(record.row[0]) is call:
-            del self._update_calls[record.row[0]]
+        record.is_called = True
+        record.is_done = True
+        key = record.row[0]
+        if self._update_calls.get(key) is call:
+            del self._update_calls[key]
         if isinstance(call.result, BaseException):
             self._fail(call.result, record.row, record.id_number)
         else:
-            record.results, record.sends = self._rows_of(call, record.row), self._sends_of(call)
+            record.results = self._rows_of(call, record.row)
+            record.sends = self._sends_of(call)
 
     def _rows_of(self, call: Call, row: Record) -> Sequence[Record]:
+        key, _, timestamp_ms, message, time_ms, headers = row
         if self._gives_many:
-            return [(row[0], result, *row[2:]) for result in call.result]
-        return ((row[0], call.result, row[2], row[3], row[4], row[5]),)
+            return [
+                (key, result, timestamp_ms, message, time_ms, headers) for result in call.result
+            ]
+        return ((key, call.result, timestamp_ms, message, time_ms, headers),)
 
     def _results_of(self, call: Call) -> Sequence[Any]:
         return call.result if self._gives_many else (call.result,)
@@ -236,7 +262,9 @@ class AsyncStage(CallQueue):
 
     def _call_at_once(self, row: Record) -> Call:
         ids = self._tools.ids
-        call = self.new_call(*row[:4], ids.next_number(row[3]) if ids.is_numbered else 0)
+        key, values, timestamp_ms, message, _, _ = row
+        id_number = ids.next_number(message) if ids.is_numbered else 0
+        call = self.new_call(key, values, timestamp_ms, message, id_number)
         if self._pulse.is_due:
             self._pulse.beat()
         try:
@@ -288,6 +316,7 @@ class AsyncStage(CallQueue):
         return True
 
     def forget_results_below(self, offset: int) -> None:
+        """Delete the stored results of the messages that the task has taken."""
         for taken in [kept for kept in self._kept if kept < offset]:
             self._forget_result(taken)
 

@@ -1,20 +1,28 @@
 """Runs one task's records through the app's steps.
 
-It connects the *stages*, the steps that buffer rows, with the *segments*, the generated code that runs
-between them.
+A *stage* is a step that buffers rows: an operator with state, such as a table or a join, or an async step.
+A *segment* is the generated function for the stateless steps between a topic or stage and the next ones.
 
-At a commit, it writes their changed state to the changelogs and then to the stores.
+    messages --> segment --> stage --> segment --> stage --> segment --> outputs
+                               |                     |
+                               +------- flush -------+--> changelogs --> written --> stores
+
+`run` gives a batch to its topic's segment, which fills the buffers of the first stages. Each stage then
+gets a turn, in the order of the graph, and hands its results to the segment after it (`follow`).
+In a `flush` each stage gets a last turn, and emits its changes. Those still pass through the later
+stages, so one commit has all effects of its input. `written` updates the stores once that is durable.
+
+Two things interrupt this order. An async step may have to wait for its calls: the later stages then get
+no turn until `process_stages` or `flush` is called again, and the task is in a waiting state
+(`lifecycle.py`). And a job may keep steps at another time than the task's, or stop them all (`Holds`).
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final, Protocol
-
-from msgspec import structs
 
 from flowlog.streams.functions.context import Ctx
 from flowlog.streams.operators.gathering.inbox import Delivery
@@ -32,8 +40,6 @@ from flowlog.streams.runtime.results.unreported import Unreported
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.changelog import INPUTS_KEY, MIXED_HEADER, encode_inputs
-from flowlog.streams.stored.commit_link import link_header
 from flowlog.streams.stored.positions import OpenCalls
 from flowlog.streams.topology.analysis.delays import outlasts_silence
 from flowlog.streams.topology.code.batch_plan import plan_batches
@@ -50,16 +56,12 @@ from .old_records import OldRecords, take_eras
 from .stages import OperatorStage, TaskStage, delayed_ms
 from .state_calls import StateCallStage
 from .step_writer import StepWriter
+from .store_writer import InputsRead, StoreWriter
 from .surroundings import Surroundings
 from .task_calls import TaskCalls
 from .views_task import ViewsTask
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
-
-InputsRead = dict[str, tuple[str, int]]
-"""By topic: its id, and the next offset to read."""
-COMMIT_END_OFFSETS = 16
-"""The record that has ended a commit is among the last so many offsets. A marker follows it."""
 
 
 class Holds(Protocol):
@@ -138,7 +140,9 @@ class Pipeline:
         self.writer = StepWriter(
             topology, sub_topology, around.partition_counts, self.tally, partition
         )
+        """Encodes what steps send, and applies `on_error=` to their failures."""
         self.outputs = self.writer.outputs
+        """The rows for topics that the worker has not taken yet."""
         if channels := [written.channel for written in sub_topology.writes if written.channel]:
             self.outputs.parcels = ParcelWriter(
                 channels,
@@ -147,11 +151,14 @@ class Pipeline:
                 has_transactions=around.has_transactions,
             )
         self.views: ViewsTask | None = None
+        """Only in the task of the gathered views, whose input comes in *channels* of one topic."""
         if sub_topology.channels:
             self.views = ViewsTask(sub_topology, around.wall_clock, self._holds.filling_stores)
         self.pool = around.pool
         self.calls = TaskCalls(topology, sub_topology, around.pool, open_calls)
+        """Its async steps. Their waiting records hold back the time of the steps behind them."""
         self.old_records = OldRecords(around.erased, topology, sub_topology)
+        """The filter for records from before the erasure of their key."""
         self.outputs.before_send = self.old_records.before_send
         self.writer.failures.is_erased = self.old_records.is_old_failure
         stores_on = (node for node in sub_topology.stores if node not in topology.off)
@@ -164,15 +171,11 @@ class Pipeline:
         self._drops = Drops(self.tally)
         self._missed_rows = MissedRows()
         self._newer_rows = NewerRows(topology, self.tally, around.joined_newer_rows)
-        self._written_changelogs: set[str] = set()
-        self._logged_numbers: dict[str, int] = {}
-        """By store, the last commit that this task has written to its changelog."""
-        for name in stores:
-            if rewrite := around.rewrites.get((name, partition)):
-                rewrite.cancel()  # Its last rows may have been rolled back.
+        self.store_writer = StoreWriter(
+            around, sub_topology, partition, stores=stores, outputs=self.outputs, views=self.views
+        )
         self.migrated: dict[str, Flushed] = {}
         """By store, the rows that the next commit replaces."""
-        self._flushed: dict[str, Flushed] = {}
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
         """The segment downstream of each stage; bound once all stages exist."""
         self.list_paths = around.list_paths
@@ -196,6 +199,7 @@ class Pipeline:
         )
         self.has_wall_timers = any(node.time.has_wall_timers for node in self._stages)
         self.takes_columns = False
+        """Whether its batches bypass the generated code as columns; `bind` decides."""
         self.may_use_blocks = False
         """Whether it may write blocks to repartition topics; see `BLOCK_FORMAT`."""
         self._in_order: list[TaskStage] = list(self._stages.values())
@@ -209,12 +213,15 @@ class Pipeline:
         self._after_turn = [
             stage for planned, stage in stages if planned.node not in self.calls.held
         ]
+        """The stages that run after each batch. The others collect several, to overlap their calls."""
         self._flush_at = 0
         """The place in `_in_order` at which a flush that has waited for async calls goes on."""
         self._runs: dict[str, Callable[[Sequence[Any]], None]] = {}
+        """By input topic, its segment."""
         self._one_by_one = {
             source.topic.name for source in sub_topology.sources if source.is_one_by_one
         }
+        """The topics of which each message must pass all stages before the next one starts."""
 
     def bind(self) -> None:
         """Connect the generated code to the stages, the outputs and the task's time."""
@@ -253,7 +260,7 @@ class Pipeline:
             self._process(later)
 
     def _bind_ways(self) -> None:
-        """See `batch_ways`."""
+        """Let batches run as columns or frames where the steps allow it; see `batch_ways`."""
         for stage in self.operator_stages:
             if isinstance(stage.operator, FrameStep):
                 stage.operator.writers = writers_of(stage.node, self.outputs)
@@ -295,7 +302,7 @@ class Pipeline:
             stage.end_ms = self._holds.end_times.get(stage.node)
 
     def set_join_time(self, time_ms: int | None) -> None:
-        """Give its joins the task's `JoinTime`; None if that is the stream time."""
+        """Give its joins the time by which they forget rows; None if that is the stream time."""
         for stage in self._joins:
             own_ms = None if time_ms is None else delayed_ms(time_ms, stage.delay_ms)
             stage.operator.join_time_ms = own_ms
@@ -358,7 +365,7 @@ class Pipeline:
         return 0
 
     def skip_ticks(self, last_ticks: Mapping[str, int]) -> None:
-        """See `Versions.last_ticks`."""
+        """Let its crons skip the ticks that the replaced version of the app has run, by step."""
         for stage in self.operator_stages:
             if isinstance(stage.operator, CronClock) and stage.node.name in last_ticks:
                 stage.operator.skip_until(last_ticks[stage.node.name])
@@ -390,11 +397,11 @@ class Pipeline:
         return key_count + self.outputs.parcel_row_count()
 
     def expired_count(self) -> int:
-        """See `Operator.expired_count`."""
+        """How many of the keys that wait for the next commit have expired."""
         return sum(stage.operator.expired_count() for stage in self.operator_stages)
 
     def set_releases_updates(self, releases: bool) -> None:
-        """See `Operator.releases_updates`."""
+        """Say whether a flush also emits the updates that `emit=fl.every(...)` would hold back."""
         for stage in self.operator_stages:
             stage.operator.releases_updates = releases
 
@@ -403,12 +410,11 @@ class Pipeline:
 
         Returns False if it has to wait for async calls; call it again then.
         """
-        if not self.may_run:
+        if not self.may_run:  # The commit has only the rows that a migration has converted.
             while self.migrated:
                 name, flushed = self.migrated.popitem()
-                next(
-                    stage for stage in self.operator_stages if stage.node.name == name
-                ).to_log_form(flushed)
+                migrating = next(stage for stage in self.operator_stages if stage.node.name == name)
+                migrating.to_log_form(flushed)
                 self._add_flushed(name, flushed, inputs, commit_number)
             return True
         first = self._flush_at
@@ -435,53 +441,14 @@ class Pipeline:
         return stage.node not in self.lifecycle.waiting_steps
 
     def _add_flushed(self, name: str, flushed: Flushed, inputs: InputsRead, number: int) -> None:
-        self._flushed[name] = flushed
-        # If its commits are lost, a task goes on from its changelogs, and must not read waiting records again.
-        has_open_calls = self.calls.has_records and name in self.stores and self.may_run
-        is_mixed = self._is_mixed(name)
-        has_turned = is_mixed is not None and is_mixed != self.stores[name].position().is_mixed
-        if flushed.changelog or has_open_calls or has_turned:
-            self._written_changelogs.add(name)
-            topic, partition = self.changelog_of(name), self.id.partition
-            rewrite = self._around.rewrites.get((name, partition))
-            repeated = rewrite.step(flushed.changelog, self._around.wall_clock()) if rewrite else []
-            headers: list[tuple[str, bytes | None]] = list(rewrite.headers or ()) if rewrite else []
-            headers.append(link_header(number, self._logged_numbers.get(name, 0)))
-            if is_mixed:
-                headers.append((MIXED_HEADER, b""))
-            self._logged_numbers[name] = number
-            repeated.append((INPUTS_KEY, encode_inputs(inputs), 0, headers, None))
-            self.outputs.add_to(topic, partition, flushed.changelog)
-            on_refused = rewrite.cancel if rewrite else lambda: None
-            self.outputs.add_with_headers(topic, partition, repeated, on_refused)
-
-    def _is_mixed(self, store: str) -> bool | None:
-        return None if self.views is None else self.views.is_mixed(store)
+        has_open_calls = self.calls.has_records and self.may_run
+        self.store_writer.add(name, flushed, inputs, number, has_open_calls=has_open_calls)
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""
         for stage in self.operator_stages:
-            changes = self._flushed.pop(stage.node.name, Flushed()).changes
             if stage.node.has_store:
-                store = self.stores[stage.node.name]
-                time_ms = stage.now_ms if stage.node.time.has_windows else self.time_of(stage.node)
-                before = store.position()
-                position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
-                if stage.end_ms is not None:
-                    expiry_ms = stage.expiry_ms(self.stream_time_ms)
-                    position = structs.replace(position, stream_time_ms=expiry_ms, end_ms=time_ms)
-                if self._logged_numbers.get(stage.node.name) == commit_number:
-                    position = structs.replace(
-                        position, logged_number=commit_number, logged_offset=before.changelog_offset
-                    )
-                if (is_mixed := self._is_mixed(stage.node.name)) is not None:
-                    position = structs.replace(position, is_mixed=is_mixed)
-                if changes or position != before:
-                    position = structs.replace(position, commit_number=commit_number)
-                    with (
-                        self.views.writing(stage.node.name, store) if self.views else nullcontext()
-                    ):
-                        store.write(changes, position)
+                self._write_store(stage, inputs, commit_number)
             if self.may_run:
                 stage.written(
                     self.calls.time_of(stage.node, self.stream_time_ms),
@@ -496,33 +463,24 @@ class Pipeline:
         if self.writer.traces is not None:
             self.writer.traces.committed()
 
+    def _write_store(self, stage: OperatorStage, inputs: InputsRead, commit_number: int) -> None:
+        time_ms = stage.now_ms if stage.node.time.has_windows else self.time_of(stage.node)
+        end_ms = None
+        if stage.end_ms is not None:  # The end of the input does not move the time of retention.
+            end_ms = time_ms
+            time_ms = stage.expiry_ms(self.stream_time_ms)
+        self.store_writer.write(
+            stage.node.name, inputs, commit_number, stream_time_ms=time_ms, end_ms=end_ms
+        )
+
     def _shrink(self) -> None:
+        """Ask for a commit, at which a stage gives cached rows back to the memory budget."""
         self.is_expiring = True
 
     def release_memory(self) -> None:
         """Give the stages' memory back to the budget, when the task has ended."""
         for stage in self.operator_stages:
             self._around.memory.release(stage.memory_user)
-
-    def written_changelogs(self) -> dict[str, str]:
-        """The stores whose changelogs have grown since `note_changelog_end`, and the topics."""
-        return {name: self.changelog_of(name) for name in self._written_changelogs}
-
-    def note_changelog_end(self, store: str, end_offset: int) -> None:
-        """Right after a commit: the store has all of its changelog below this offset."""
-        self._written_changelogs.discard(store)
-        position = structs.replace(
-            self.stores[store].position(),
-            changelog_offset=end_offset,
-            logged_offset=max(0, end_offset - COMMIT_END_OFFSETS),
-            current_ms=self._around.wall_clock(),
-        )
-        self.stores[store].write((), position)
-
-    def changelog_of(self, store: str) -> str:
-        """The changelog topic of one of its stores."""
-        node = next(node for node in self.sub_topology.stores if node.name == store)
-        return self._around.topology.changelog_of(node)
 
     # Wiring
 
@@ -531,7 +489,7 @@ class Pipeline:
         return self._operators.of(node)
 
     def stores_for(self, node: Node) -> Mapping[str, Store]:
-        """The task's stores as a step sees them; see `WithHeldRows`."""
+        """The task's stores as a step sees them. A view also sees its rows that are not published."""
         return self.stores if self.views is None else self.views.stores_for(node, self.stores)
 
     def _look_up(self, table: OperatorNode, key: bytes) -> tuple[Any, int]:
@@ -545,11 +503,11 @@ class Pipeline:
 
     @property
     def numbers_ids(self) -> bool:
-        """See `RecordIds.is_numbered`."""
+        """Whether a step numbers the records that come from one message, for `ctx.id`."""
         return any(ids.is_numbered for ids in self._ids.values())
 
     def command_senders(self) -> list[str]:
-        """See `TaskPosition.command_senders`."""
+        """The steps that have sent commands which a reset would make them send again."""
         return [step.name for step, ids in self._ids.items() if ids.has_repeatable_commands]
 
     def _ids_of(self, step: Node) -> RecordIds:

@@ -1,11 +1,23 @@
 """A task: one partition of one sub-topology. It owns its stores, its buffers and its progress.
 
-It knows nothing of Kafka: messages go in and rows for topics come out. The worker drives a commit in
-three steps: `flush` produces output and changelog rows, the worker commits them with the offsets,
-and `written` updates the stores. Until then the stores reflect the previous commit, so a task
-recreated from them can redo the work.
+It knows nothing of Kafka: messages go in and rows for topics come out.
 
-A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
+    add --> inputs --> process --> pipeline --> outputs
+            buffers                the steps    rows for topics and changelogs
+
+`progress` keeps its event time, and writes *marks*: records in a repartition topic that tell the readers
+how far their writer is in that time.
+
+The worker drives a commit in three steps: `flush` produces output and changelog rows, the worker commits
+them with the offsets and the task's `position`, and `written` updates the stores. Until then the stores
+reflect the previous commit, so a task recreated from them can redo the work.
+
+Two things decide what a task may do next:
+
+- Its `state` says where it is: running, waiting for async calls, in a flush, suspended or closed.
+  `steps/lifecycle.py` draws the transitions.
+- Its `shares` say what jobs, async steps and gathered views hold back: its input, its time, its commits
+  or its queries. `shares.py` has that interface.
 """
 
 from __future__ import annotations
@@ -15,10 +27,8 @@ from functools import partial
 from typing import Any, Final
 
 from flowlog.streams.operators.gathering.inbox import turn_size
-from flowlog.streams.progress.inputs import Inputs, InputTopic, UnorderedInputs
 from flowlog.streams.progress.joint_marks import JointMarks
 from flowlog.streams.progress.merged_input import MergedInput
-from flowlog.streams.progress.plan import Plan
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
@@ -28,19 +38,18 @@ from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.steps.lifecycle import RUNNING, Lifecycle, TaskState
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
-from flowlog.streams.runtime.steps.task_calls import may_query
 from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.analysis.progress import plan_input, plan_progress
+from flowlog.streams.topology.analysis.progress import plan_progress
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
-from flowlog.streams.topology.passes.input_routers import checks_key_order
 from flowlog.streams.topology.segment import Segment
-from flowlog.streams.topology.topology import Source, SubTopology, TaskId
+from flowlog.streams.topology.topology import SubTopology, TaskId
 from flowlog.streams.topology.upkeep.row_paths import compile_rows
 
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .first_rows import FirstRows
+from .input_buffers import open_inputs
 from .shares import JoinJobs, Shares
 from .step_shares import step_shares
 from .time_checks import TimeChecks
@@ -73,7 +82,8 @@ class Task:
             topics: the source topics assigned to this task.
             tasks: a live view of the worker's running tasks.
         """
-        topology, wall_clock = around.topology, around.wall_clock
+        topology = around.topology
+        wall_clock = around.wall_clock
         self.id = TaskId(sub_topology.number, partition)
         self.app = topology.app
         self.wall_clock = wall_clock
@@ -93,7 +103,9 @@ class Task:
             stream_time_ms=position.stream_time_ms,
             open_calls=position.calls_of(topics),
         )
-        self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
+        self.outputs = self.pipeline.outputs
+        self.calls = self.pipeline.calls
+        """Its async steps, whose calls the worker starts and polls."""
         self.next_offsets = dict(offsets)
         self._placement_check = placement_check
         for node in sub_topology.stores:
@@ -101,19 +113,24 @@ class Task:
                 placement_check.sample_stored(node.name, partition, stores[node.name])
         self.committed_position = position
         self.record_count = 0
-        self._topology, self._loaded_first = topology, around.loaded_first
+        self._topology = topology
         self._topic_ids = around.topic_ids
         plan = plan_progress(topology, self.id, topics, around.partition_counts, around.timing)
         upstream = Upstream(plan, position, around.commits)
-        sources = [source for source in sub_topology.sources if source.topic.name in topics]
-        kind = UnorderedInputs if any(node.events for node in sub_topology.stores) else Inputs
-        self.inputs = kind(
-            [self._input(source, plan, upstream, position) for source in sources],
-            plan.timing.arrival_s,
+        self.inputs = open_inputs(
+            around,
+            sub_topology,
+            plan,
+            upstream,
+            topics=topics,
+            position=position,
+            offsets=offsets,
+            stream_time_ms=lambda: self.pipeline.stream_time_ms,
         )
         self._merged = {
             topic.name: topic for topic in self.inputs.topics if isinstance(topic, MergedInput)
         }
+        """The inputs that it takes in the order of time, and not of offsets."""
         self.progress = TaskProgress(
             plan,
             position,
@@ -127,16 +144,19 @@ class Task:
         if around.idle_clock_ms is not None:
             self.progress.idleness.clock_ms = around.idle_clock_ms
         self.times = TimeChecks(self, topology.time_rules, tasks, position.first_times)
+        """The checks for event times in a wrong unit, or too far ahead."""
         self.external_topics = [topic for topic in topics if topic not in plan.reads]
         """Its inputs, except repartition topics."""
         for topic in self.external_topics:
             self.inputs[topic].time_limit = self.times.input
         self._stamp = CommitStamp(sub_topology, position, now_ms=wall_clock())
+        """Has the number of its next commit."""
         self._stream_topics = topology.stream_topics()
         self._has_repartitions = bool(plan.reads or plan.writes)
         self.pipeline.bind()
         self.shares.start(step_shares(self, around))
         self._first_rows = FirstRows(self.pipeline)
+        """The rows that its tables must get before any input, such as an overall count of 0."""
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.hindrances.waits_for, wall_clock
         )
@@ -165,7 +185,7 @@ class Task:
         return self.is_loaded and self.shares.has_answer(table)
 
     def last_answer_of(self, table: str) -> StoreSnapshot | None:
-        """See `ViewsTask.last_answer_of`."""
+        """A view's table as it was before a change that takes several commits; None at other times."""
         return None if self.pipeline.views is None else self.pipeline.views.last_answer_of(table)
 
     # Work
@@ -189,7 +209,7 @@ class Task:
     def process(self, limit: int = ALL) -> int:
         """Process the next messages or wall-clock timers, at most `limit`; return how many.
 
-        The batch may then wait for async calls; see `TaskCalls`.
+        The batch may have to wait for async calls, and leaves the task `WAITING` then.
 
         Raises:
             ProcessingError: a step raised and its policy is to stop.
@@ -201,7 +221,9 @@ class Task:
             self.progress.needs_commit = True
             return fired
         count = self._take_turn(limit)
-        if self.calls.held and count:
+        if (
+            self.calls.held and count
+        ):  # Its async steps collect several turns, to overlap the calls.
             while count < limit and (more := self._take_turn(limit - count)):
                 count += more
             self.pipeline.process_stages()
@@ -215,16 +237,17 @@ class Task:
 
     def _take_turn(self, limit: int) -> int:
         """Process messages of the input whose turn it is; return how many."""
+        # `TRAIL` names the first batches of a process, to find a record that crashes it.
         if TRAIL.batches_left and not (self.calls.stages or self.pipeline.takes_frames):
             limit = TRAIL.limit(self.parts, limit)
-        if self.pipeline.views is not None:
+        if self.pipeline.views is not None:  # A message for views may have many rows.
             limit = turn_size(self.inputs.topics[0].peek(0, limit)) or limit
         taken = self.inputs.take(limit, self.calls.allowed_count if self.calls.stages else None)
         if taken is None:
             return 0
         topic, messages = taken
         self.progress.needs_commit = True
-        if topic not in self._merged:  # offsets of merged inputs are computed at commit
+        if topic not in self._merged:  # A flush computes the offsets of merged inputs.
             self.next_offsets[topic] = messages[-1].offset() + 1
         self.record_count += len(messages)
         before_ms = self.stream_time_ms
@@ -288,7 +311,8 @@ class Task:
     def flush(self, joint_marks: JointMarks | None = None) -> bool:
         """Encode what changed: changelog rows, updates and marks of time go to the outputs.
 
-        Returns False if it has to wait for async calls. Commit the task at once if it returns True.
+        Returns False if it has to wait for async calls; call it again when they have ended.
+        Commit the task at once if it returns True.
         """
         has_waited = self.state.is_flushing
         if not has_waited:
@@ -306,7 +330,7 @@ class Task:
 
     def _flush(self, joint_marks: JointMarks | None, *, has_waited: bool) -> bool:
         for name, merged in self._merged.items():
-            before = self.next_offsets.get(name, 0)  # it may count markers at the end
+            before = self.next_offsets.get(name, 0)  # It may count markers at the end.
             self.next_offsets[name] = max(before, merged.next_offset)
         if self._owes_first_rows and not has_waited:
             self._first_rows.add()
@@ -418,34 +442,3 @@ class Task:
         for parameter, step in segment.units.items():
             arguments[parameter] = self.times.unit_check(step)
         return arguments
-
-    def _input(
-        self, source: Source, plan: Plan, upstream: Upstream, position: TaskPosition
-    ) -> InputTopic:
-        name = source.topic.name
-        offset, done = self.committed_offsets.get(name, 0), position.done.get(name, "")
-        is_new = source.node.name not in position.stores and not offset
-        loads = source.node.mirrors_topic and (
-            is_new or name in (*position.loading, *self._loaded_first) or self._is_awaited()
-        )
-        input_plan = plan_input(self._topology, source)
-        if name not in plan.reads or not plan.reads[name].is_sorted:
-            return input_plan.open(lambda _: self.stream_time_ms, loads=loads)
-        writers = name, upstream.writers[name], upstream.commits[name]
-        options: Any = {"is_table": input_plan.is_table, "offset": offset, "done": done}
-        options["arrival_s"] = plan.timing.arrival_s
-        if source.route is None:
-            options["has_independent_writers"] = plan.reads[name].has_independent_writers
-            return MergedInput(*writers, **options)
-        origin = source.node.topic.name, position.routed.get(name, {})
-        options["checks_order"] = checks_key_order(self._topology, source)
-        return RoutedInput(*writers, *origin, is_loading=loads, **options)
-
-    def _is_awaited(self) -> bool:
-        """Whether the task is a single table that steps of other tasks may query.
-
-        They wait at every start until it has caught up. A task with more inputs may depend on them.
-        """
-        if len(self.sub_topology.sources) > 1 or may_query(self.sub_topology):
-            return False
-        return any(map(may_query, self._topology.sub_topologies))

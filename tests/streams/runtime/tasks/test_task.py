@@ -88,15 +88,17 @@ def test_a_task_says_that_it_has_finished_until_more_comes() -> None:
 
 def test_a_store_knows_how_much_of_its_changelog_it_has() -> None:
     sandbox, task = counting()
-    assert task.pipeline.written_changelogs() == {}
+    assert task.pipeline.store_writer.written_changelogs() == {}
     task.add("lines", [sandbox.write("lines", (b"k", b'"a"', 5, None, None))])
     task.process()
     task.flush()
     task.written(task.position())
-    assert task.pipeline.written_changelogs() == {"lines-seen": "app-lines-seen-changelog"}
-    task.pipeline.note_changelog_end("lines-seen", 4)
+    assert task.pipeline.store_writer.written_changelogs() == {
+        "lines-seen": "app-lines-seen-changelog"
+    }
+    task.pipeline.store_writer.note_changelog_end("lines-seen", 4)
     assert task.stores["lines-seen"].position().changelog_offset == 4
-    assert task.pipeline.written_changelogs() == {}
+    assert task.pipeline.store_writer.written_changelogs() == {}
     sandbox.close()
 
 
