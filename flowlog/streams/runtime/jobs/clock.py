@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from flowlog.streams.operators.changing_rows.clock_rows import ClockRows
+from flowlog.streams.runtime.steps.lifecycle import RUNNING
 from flowlog.streams.runtime.steps.stages import OperatorStage
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
@@ -94,7 +95,9 @@ class ClockJob(Job[ClockShare]):
         due = [share for share in own if share.next_due()]
         if end.clock_ms is not None:
             is_owed = any(
-                share.owes_commit or share.task.shares.holds_input or share.task.has_rows_to_publish
+                share.owes_commit
+                or share.task.shares.holds_input
+                or share.task.shares.awaits_commit
                 for share in own
             )
             end.is_clock_reached = not (due or is_owed)
@@ -105,7 +108,7 @@ class ClockJob(Job[ClockShare]):
 
     def step(self, share: ClockShare, is_over: IsOver) -> bool:
         task, has_worked = share.task, False
-        while task.is_between_batches and (operator := share.next_due()):
+        while task.state is RUNNING and (operator := share.next_due()):
             has_worked = share.owes_commit = task.progress.needs_commit = True
             with self._steps.calling(task):
                 operator.tick()

@@ -1,11 +1,23 @@
 """A task: one partition of one sub-topology. It owns its stores, its buffers and its progress.
 
-It knows nothing of Kafka: messages go in and rows for topics come out. The worker drives a commit in
-three steps: `flush` produces output and changelog rows, the worker commits them with the offsets,
-and `written` updates the stores. Until then the stores reflect the previous commit, so a task
-recreated from them can redo the work.
+It knows nothing of Kafka: messages go in and rows for topics come out.
 
-A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
+    add --> inputs --> process --> pipeline --> outputs
+            buffers                the steps    rows for topics and changelogs
+
+`progress` keeps its event time, and writes *marks*: records in a repartition topic that tell the readers
+how far their writer is in that time.
+
+The worker drives a commit in three steps: `flush` produces output and changelog rows, the worker commits
+them with the offsets and the task's `position`, and `written` updates the stores. Until then the stores
+reflect the previous commit, so a task recreated from them can redo the work.
+
+Two things decide what a task may do next:
+
+- Its `state` says where it is: running, waiting for async calls, in a flush, suspended or closed.
+  `steps/lifecycle.py` draws the transitions.
+- Its `shares` say what jobs, async steps and gathered views hold back: its input, its time, its commits
+  or its queries. `shares.py` has that interface.
 """
 
 from __future__ import annotations
@@ -15,32 +27,31 @@ from functools import partial
 from typing import Any, Final
 
 from flowlog.streams.operators.gathering.inbox import turn_size
-from flowlog.streams.progress.inputs import Inputs, InputTopic, UnorderedInputs
 from flowlog.streams.progress.joint_marks import JointMarks
 from flowlog.streams.progress.merged_input import MergedInput
-from flowlog.streams.progress.plan import Plan
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
+from flowlog.streams.progress.waits import Lateness
 from flowlog.streams.refusals import kept_table_queried
 from flowlog.streams.runtime.results.crash_trail import TRAIL
+from flowlog.streams.runtime.steps.lifecycle import RUNNING, Lifecycle, TaskState
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
-from flowlog.streams.runtime.steps.task_calls import may_query
 from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.analysis.progress import plan_input, plan_progress
+from flowlog.streams.topology.analysis.progress import plan_progress
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
-from flowlog.streams.topology.passes.input_routers import checks_key_order
 from flowlog.streams.topology.segment import Segment
-from flowlog.streams.topology.topology import Source, SubTopology, TaskId
+from flowlog.streams.topology.topology import SubTopology, TaskId
 from flowlog.streams.topology.upkeep.row_paths import compile_rows
 
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .first_rows import FirstRows
+from .input_buffers import open_inputs
 from .shares import JoinJobs, Shares
-from .sink_answers import SinkAnswers
+from .step_shares import step_shares
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
@@ -71,7 +82,8 @@ class Task:
             topics: the source topics assigned to this task.
             tasks: a live view of the worker's running tasks.
         """
-        topology, wall_clock = around.topology, around.wall_clock
+        topology = around.topology
+        wall_clock = around.wall_clock
         self.id = TaskId(sub_topology.number, partition)
         self.app = topology.app
         self.wall_clock = wall_clock
@@ -80,19 +92,20 @@ class Task:
         self.topics = tuple(topics)
         self.parts = [(topic, partition) for topic in topics]
         self.committed_offsets = dict(offsets)
+        self.lifecycle = Lifecycle()
         self.shares = Shares(self, join_jobs(self, position))
         self.pipeline = Pipeline(
             around,
             sub_topology,
             partition,
             stores=self.stores,
+            owner=self,
             stream_time_ms=position.stream_time_ms,
-            held_times=self.shares.held_times,
-            end_times=self.shares.end_times,
-            expects_records=self.expects_records,
             open_calls=position.calls_of(topics),
         )
-        self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
+        self.outputs = self.pipeline.outputs
+        self.calls = self.pipeline.calls
+        """Its async steps, whose calls the worker starts and polls."""
         self.next_offsets = dict(offsets)
         self._placement_check = placement_check
         for node in sub_topology.stores:
@@ -100,19 +113,24 @@ class Task:
                 placement_check.sample_stored(node.name, partition, stores[node.name])
         self.committed_position = position
         self.record_count = 0
-        self._topology, self._loaded_first = topology, around.loaded_first
+        self._topology = topology
         self._topic_ids = around.topic_ids
         plan = plan_progress(topology, self.id, topics, around.partition_counts, around.timing)
         upstream = Upstream(plan, position, around.commits)
-        sources = [source for source in sub_topology.sources if source.topic.name in topics]
-        kind = UnorderedInputs if any(node.events for node in sub_topology.stores) else Inputs
-        self.inputs = kind(
-            [self._input(source, plan, upstream, position) for source in sources],
-            plan.timing.arrival_s,
+        self.inputs = open_inputs(
+            around,
+            sub_topology,
+            plan,
+            upstream,
+            topics=topics,
+            position=position,
+            offsets=offsets,
+            stream_time_ms=lambda: self.pipeline.stream_time_ms,
         )
         self._merged = {
             topic.name: topic for topic in self.inputs.topics if isinstance(topic, MergedInput)
         }
+        """The inputs that it takes in the order of time, and not of offsets."""
         self.progress = TaskProgress(
             plan,
             position,
@@ -125,23 +143,20 @@ class Task:
         )
         if around.idle_clock_ms is not None:
             self.progress.idleness.clock_ms = around.idle_clock_ms
-        self.pipeline.time_before_loop = self.progress.marks.time_before_loop
-        self.pipeline.why_late = self.progress.hindrances.why_late
         self.times = TimeChecks(self, topology.time_rules, tasks, position.first_times)
+        """The checks for event times in a wrong unit, or too far ahead."""
         self.external_topics = [topic for topic in topics if topic not in plan.reads]
         """Its inputs, except repartition topics."""
         for topic in self.external_topics:
             self.inputs[topic].time_limit = self.times.input
         self._stamp = CommitStamp(sub_topology, position, now_ms=wall_clock())
+        """Has the number of its next commit."""
         self._stream_topics = topology.stream_topics()
         self._has_repartitions = bool(plan.reads or plan.writes)
-        self._is_dirty = False
-        self.pipeline.bind(self.time_arguments)
-        self.shares.start()
+        self.pipeline.bind()
+        self.shares.start(step_shares(self, around))
         self._first_rows = FirstRows(self.pipeline)
-        self._sink_answers = SinkAnswers(around, self.pipeline, self.bind_rows)
-        if (views := self.pipeline.views) is not None:
-            views.filling = lambda: self.shares.incomplete if self.shares.is_filling else ()
+        """The rows that its tables must get before any input, such as an overall count of 0."""
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.hindrances.waits_for, wall_clock
         )
@@ -154,6 +169,11 @@ class Task:
         return self.id.partition
 
     @property
+    def state(self) -> TaskState:
+        """Whether it may take input or be committed; `lifecycle.py` has the transitions."""
+        return self.lifecycle.state
+
+    @property
     def stream_time_ms(self) -> int:
         """The latest event time that counts; -1 before any record."""
         return self.pipeline.stream_time_ms
@@ -162,14 +182,10 @@ class Task:
         """Whether one of its tables can be queried. Raises StateError if a rebuild leaves it out."""
         if any(node.has_store and node.name == table for node in self._topology.off):
             raise kept_table_queried(table)
-        views = self.pipeline.views
-        is_filled = table not in self.shares.incomplete and (
-            views is None or views.has_answer(table)
-        )
-        return self.is_loaded and is_filled
+        return self.is_loaded and self.shares.has_answer(table)
 
     def last_answer_of(self, table: str) -> StoreSnapshot | None:
-        """See `ViewsTask.last_answer_of`."""
+        """A view's table as it was before a change that takes several commits; None at other times."""
         return None if self.pipeline.views is None else self.pipeline.views.last_answer_of(table)
 
     # Work
@@ -183,12 +199,7 @@ class Task:
     def note_end(self, topic: str, end_offset: int) -> None:
         """Record that a topic is fetched to its current end offset, markers included."""
         if self.progress.note_end(topic, end_offset) and not self.is_loaded:
-            self._is_dirty = True
-
-    def forget_input(self) -> None:
-        """Drop buffered input; it will be fetched again from the next offset."""
-        self.progress.rewind()
-        self.calls.cancel()
+            self.progress.needs_commit = True
 
     @property
     def is_resting(self) -> bool:
@@ -198,21 +209,21 @@ class Task:
     def process(self, limit: int = ALL) -> int:
         """Process the next messages or wall-clock timers, at most `limit`; return how many.
 
-        The batch may then wait for async calls; see `TaskCalls`.
+        The batch may have to wait for async calls, and leaves the task `WAITING` then.
 
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
-        if self.shares.holds_input or (self.calls.stages and self.calls.is_full):
-            return 0
-        if self.has_rows_to_publish:
+        if not self.shares.takes_input:
             return 0
         self.pipeline.writer.failures.end_replay()
         if fired := self.wall_timers.fire(limit):
-            self._is_dirty = True
+            self.progress.needs_commit = True
             return fired
         count = self._take_turn(limit)
-        if self.calls.held and count:
+        if (
+            self.calls.held and count
+        ):  # Its async steps collect several turns, to overlap the calls.
             while count < limit and (more := self._take_turn(limit - count)):
                 count += more
             self.pipeline.process_stages()
@@ -226,16 +237,17 @@ class Task:
 
     def _take_turn(self, limit: int) -> int:
         """Process messages of the input whose turn it is; return how many."""
+        # `TRAIL` names the first batches of a process, to find a record that crashes it.
         if TRAIL.batches_left and not (self.calls.stages or self.pipeline.takes_frames):
             limit = TRAIL.limit(self.parts, limit)
-        if self.pipeline.views is not None:
+        if self.pipeline.views is not None:  # A message for views may have many rows.
             limit = turn_size(self.inputs.topics[0].peek(0, limit)) or limit
         taken = self.inputs.take(limit, self.calls.allowed_count if self.calls.stages else None)
         if taken is None:
             return 0
         topic, messages = taken
-        self._is_dirty = True
-        if topic not in self._merged:  # offsets of merged inputs are computed at commit
+        self.progress.needs_commit = True
+        if topic not in self._merged:  # A flush computes the offsets of merged inputs.
             self.next_offsets[topic] = messages[-1].offset() + 1
         self.record_count += len(messages)
         before_ms = self.stream_time_ms
@@ -264,12 +276,20 @@ class Task:
     @property
     def is_dirty(self) -> bool:
         """Whether there is anything to commit."""
-        return self._is_dirty or self.progress.needs_commit or self._owes_first_rows
+        return self.progress.needs_commit or self._owes_first_rows
 
     @property
-    def has_rows_to_publish(self) -> bool:
-        """Whether it takes no input until commits have published the rows that its views hold."""
-        return self.pipeline.views is not None and self.pipeline.views.awaits_commit
+    def can_commit(self) -> bool:
+        """Whether there is anything to commit, and no step waits for async calls."""
+        return self.is_dirty and not self.state.is_waiting
+
+    @property
+    def awaits_commit(self) -> bool:
+        """Whether it has work that goes on after a commit, and no sooner."""
+        shares = self.shares
+        if self.state.owes_commit and not shares.holds_commit:
+            return True
+        return shares.awaits_commit and not shares.holds_input
 
     @property
     def _owes_first_rows(self) -> bool:
@@ -279,38 +299,45 @@ class Task:
         return self.pipeline.may_run if self.pipeline.views else not self.shares.holds_input
 
     @property
-    def is_between_batches(self) -> bool:
-        """Whether it could take a batch now: it neither waits for async calls nor owes a commit."""
-        return not (self.calls.is_waiting or self.calls.owes_commit or self.pipeline.is_flushing)
-
-    @property
     def is_at_commit(self) -> bool:
         """Whether it has done nothing since its last commit, so that its stores are current."""
-        return self.is_between_batches and not self.is_dirty
+        return self.state is RUNNING and not self.is_dirty
 
     @property
     def has_committed_all(self) -> bool:
         """Whether it `is_at_commit`, and neither a call nor a job owes it records."""
-        is_owed = self.shares.holds_input or self.shares.is_filling or self.calls.is_running
-        return self.is_at_commit and not (is_owed or self.calls.has_records)
+        return self.is_at_commit and not self.shares.owes_records
 
     def flush(self, joint_marks: JointMarks | None = None) -> bool:
         """Encode what changed: changelog rows, updates and marks of time go to the outputs.
 
-        Returns False if it has to wait for async calls. Commit the task at once if it returns True.
+        Returns False if it has to wait for async calls; call it again when they have ended.
+        Commit the task at once if it returns True.
         """
+        has_waited = self.state.is_flushing
+        if not has_waited:
+            self.lifecycle.begin_flush()
+        try:
+            is_complete = self._flush(joint_marks, has_waited=has_waited)
+        except BaseException:  # `app.test()` goes on behind a record that has failed.
+            self.lifecycle.end_flush()
+            if has_waited:
+                self.lifecycle.miss_commit()
+            raise
+        if is_complete:
+            self.lifecycle.end_flush()
+        return is_complete
+
+    def _flush(self, joint_marks: JointMarks | None, *, has_waited: bool) -> bool:
         for name, merged in self._merged.items():
-            before = self.next_offsets.get(name, 0)  # it may count markers at the end
+            before = self.next_offsets.get(name, 0)  # It may count markers at the end.
             self.next_offsets[name] = max(before, merged.next_offset)
-        if self._owes_first_rows and not self.pipeline.is_flushing:
+        if self._owes_first_rows and not has_waited:
             self._first_rows.add()
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
         self.shares.flush()
-        self._sink_answers.mark()
         self.outputs.end_parcel()
-        if self.calls.stages:
-            self.progress.marks.call_holds = self.calls.mark_holds()
         self.progress.write_marks(joint_marks)
         return True
 
@@ -353,37 +380,58 @@ class Task:
         self.committed_offsets = dict(self.next_offsets)
         self.shares.written()
         self._stamp.number += 1
-        self._is_dirty = False
         self.progress.written(position, now_s)
         self.is_loaded = self.is_loaded or not self.inputs.is_loading
 
     def announce(self) -> None:
         """Force a commit even without input, to publish the task's owner and producer."""
-        self._is_dirty = True
+        self.progress.needs_commit = True
         self.progress.defer_marks()
+
+    # Rebalances
+
+    def suspend(self) -> None:
+        """Cancel its async calls, and drop buffered input, which is fetched again if it resumes."""
+        self.lifecycle.suspend()
+        self.progress.rewind()
+        self.calls.cancel()
+
+    def resume(self) -> None:
+        """Run again, because its partitions have come back unchanged."""
+        self.lifecycle.resume()
+        self.announce()  # Else nobody could end its transaction if this worker dies.
 
     def close(self) -> None:
         """Cancel its async calls, and close the stores."""
+        self.lifecycle.close()
         self.calls.cancel()
         self.pipeline.release_memory()
         for store in self.stores.values():
             store.close()
 
-    def expects_records(self) -> bool:
-        """Whether in-flight records may still need the current rows of this task's tables."""
-        return self.is_loaded and self.progress.expects_loop_records
-
-    # Wiring
+    # What its steps ask
 
     def bind_rows(
         self, table: StoreNode, steps: Collection[Node]
     ) -> Callable[[Sequence[Any]], None]:
         """The function that hands updates of a table to some of the steps after it."""
         segment = compile_rows(self.sub_topology, table, steps)
-        return self.pipeline.bind_replay(segment, table, self.time_arguments, "")
+        return self.pipeline.bind_replay(segment, table, "")
+
+    def expects_records(self) -> bool:
+        """Whether in-flight records may still need the current rows of this task's tables."""
+        return self.is_loaded and self.progress.expects_loop_records
+
+    def time_before_loop(self, step: Node) -> int:
+        """The time that a step's records have reached, if the task's time waits for its results."""
+        return self.progress.marks.time_before_loop(step)
+
+    def why_late(self, time_ms: int) -> Lateness:
+        """The likely reason why a record with this time is late."""
+        return self.progress.hindrances.why_late(time_ms)
 
     def time_arguments(self, segment: Segment, topic: str) -> dict[str, Any]:
-        """See `TimeArguments`."""
+        """What generated code needs to keep and check time. `topic`: its input; "" after a stage."""
         arguments: dict[str, Any] = self.progress.time_functions(topic)
         arguments["set_aside"] = self.times.set_aside
         arguments["version"] = lambda: (self.stream_time_ms, self._stamp.number)
@@ -394,34 +442,3 @@ class Task:
         for parameter, step in segment.units.items():
             arguments[parameter] = self.times.unit_check(step)
         return arguments
-
-    def _input(
-        self, source: Source, plan: Plan, upstream: Upstream, position: TaskPosition
-    ) -> InputTopic:
-        name = source.topic.name
-        offset, done = self.committed_offsets.get(name, 0), position.done.get(name, "")
-        is_new = source.node.name not in position.stores and not offset
-        loads = source.node.mirrors_topic and (
-            is_new or name in (*position.loading, *self._loaded_first) or self._is_awaited()
-        )
-        input_plan = plan_input(self._topology, source)
-        if name not in plan.reads or not plan.reads[name].is_sorted:
-            return input_plan.open(lambda _: self.stream_time_ms, loads=loads)
-        writers = name, upstream.writers[name], upstream.commits[name]
-        options: Any = {"is_table": input_plan.is_table, "offset": offset, "done": done}
-        options["arrival_s"] = plan.timing.arrival_s
-        if source.route is None:
-            options["has_independent_writers"] = plan.reads[name].has_independent_writers
-            return MergedInput(*writers, **options)
-        origin = source.node.topic.name, position.routed.get(name, {})
-        options["checks_order"] = checks_key_order(self._topology, source)
-        return RoutedInput(*writers, *origin, is_loading=loads, **options)
-
-    def _is_awaited(self) -> bool:
-        """Whether the task is a single table that steps of other tasks may query.
-
-        They wait at every start until it has caught up. A task with more inputs may depend on them.
-        """
-        if len(self.sub_topology.sources) > 1 or may_query(self.sub_topology):
-            return False
-        return any(map(may_query, self._topology.sub_topologies))
