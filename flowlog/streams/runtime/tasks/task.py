@@ -221,9 +221,8 @@ class Task:
             self.progress.needs_commit = True
             return fired
         count = self._take_turn(limit)
-        if (
-            self.calls.held and count
-        ):  # Its async steps collect several turns, to overlap the calls.
+        # Its async steps collect several turns, to overlap the calls.
+        if self.calls.held and count:
             while count < limit and (more := self._take_turn(limit - count)):
                 count += more
             self.pipeline.process_stages()
