@@ -17,8 +17,10 @@ from flowlog.streams.topology.identity.definition import define
 from tests.streams.contract.cases import CASES, Kit
 
 FILE = Path(__file__).with_suffix(".json")
-OF_BYTECODE = "code", "other_codes", "row_functions", "dependencies"
+OF_BYTECODE = "code", "other_codes", "row_functions"
 """These differ between versions of Python."""
+OF_SOURCE = "used_code", "input_code"
+"""The released definitions lack these, and they stop no app; see tests/streams/edits."""
 ADDED = "-unreported"
 """A view of 0.3.0 may get such a store, which begins empty; see tests/views/test_passing_failures.py."""
 
@@ -35,7 +37,7 @@ def plans_of(name):
 def stored_by(topology):
     definition = json.loads(msgspec.json.encode(define(topology, {})))
     stores = {
-        name: {field: one for field, one in store.items() if field not in OF_BYTECODE}
+        name: {field: one for field, one in store.items() if field not in OF_BYTECODE + OF_SOURCE}
         for name, store in definition["stores"].items()
         if ADDED not in name
     }
