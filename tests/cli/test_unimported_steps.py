@@ -176,6 +176,17 @@ def test_steps_that_have_run_are_missed_until_one_start_without_them(
 
 
 @pytest.mark.thorough
+def test_a_worker_does_not_advise_deleting_the_state_of_such_steps(write, flowlog_broker):
+    write(core=CORE, steps="from shop.core import app, orders" + OWN_STEP, main=MAIN)
+    with running("shop/main.py", flowlog_broker):
+        pass
+    write(core=CORE + 'orders.to("copies")')
+    with running("shop/core.py", flowlog_broker) as log:
+        assert WARNING in log
+        assert "topics delete" not in log
+
+
+@pytest.mark.thorough
 def test_a_run_warns_too(write, flowlog):
     write(core=CORE + OWN_STEP, steps=STEPS, main=MAIN)
     assert WARNING in flowlog("run", "shop/core.py")[1]

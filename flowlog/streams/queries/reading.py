@@ -70,6 +70,12 @@ class Answer(Generic[T]):
     complete_since: int | None = None
 
 
+_PRODUCER_HINT: Final = (
+    "a producer wrote something else there: write or delete that key in its topic"
+)
+_OTHER_CODE_HINT: Final = "the workers have other classes than this program: update it, or let its class ignore new fields"
+
+
 class Scan(AsyncIterator[T]):
     """The rows of a table, for `async for` or a blocking `for`; they are fetched lazily."""
 
@@ -237,7 +243,7 @@ class Reader(Generic[K, V]):
         """The value of a row.
 
         Raises:
-            StateError: ROW_UNREADABLE, a producer wrote a value that cannot be decoded.
+            StateError: ROW_UNREADABLE, the value cannot be decoded.
         """
         try:
             return self._value_of(row.value)  # type: ignore[no-any-return]
@@ -248,7 +254,7 @@ class Reader(Generic[K, V]):
                 f"table {self.node.name} has a row that cannot be read, of key {row.key!r}:"
                 f" {error}{self.queries.version_note()}",
                 code="ROW_UNREADABLE",
-                hint="a producer wrote something else there: write or delete that key in its topic",
+                hint=_PRODUCER_HINT if self.node.mirrors_topic else _OTHER_CODE_HINT,
             ) from error
 
     def item(self, row: Row) -> tuple[K, V]:

@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams import testing
-from flowlog.streams.queries.reading import Reader
+from flowlog.streams.queries.reading import Reader, read_options
 
 CLASSES = fl.App, fl.Topic, fl.Table, fl.WindowedTable, fl.GlobalTable
 CLASSES += fl.Index, fl.Ranking, fl.Aggregate
@@ -191,3 +191,14 @@ def test_a_read_of_an_aggregate_waits_for_as_long_as_it_is_told(app, monkeypatch
         assert asyncio.run(totals.get("ada", wait="13s")) == 3
         assert asyncio.run(totals.get_many(["ada"], wait="14s")) == [3]
     assert waits_s == [11, 12, 13, 14]
+
+
+def test_a_computed_row_that_cannot_be_read_is_not_blamed_on_a_producer(app, monkeypatch):
+    counts = app.topic("clicks", value=str).count(name="counts")
+    with app.test() as t, app.connect() as client:
+        t.send("clicks", "/", key="ada")
+        reader = Reader(counts._as_node(), client._queries())
+        monkeypatch.setattr(reader, "_value_of", lambda stored: 1 / 0)
+        with pytest.raises(fl.StateError) as caught:
+            reader.values(["ada"], read_options("1s", False))
+    assert "other classes than this program" in caught.value.hint

@@ -121,6 +121,12 @@ def stale_findings(app: str, stale: Iterable[tuple[str, Staleness]]) -> Iterator
         )
 
 
+def accept_hint(app: str, table: str) -> str:
+    """The remedy for an edit that leaves a table's rows right."""
+    accept = f"flowlog app accept {name_and_version(app)[0]} {table}"
+    return f"if the edit changes no result, start the workers and then run {accept}"
+
+
 def _is_undone(topology: Topology, inventory: Inventory, node: StoreNode, now: Definition) -> bool:
     stale = (inventory.last_logged.stale or {})[node.name]
     if stale.reason == OTHER_DEPENDENCIES and not (

@@ -70,6 +70,7 @@ from .stale_tables import (
     OTHER_CODE,
     OTHER_DEPENDENCIES,
     OTHER_TIMES,
+    accept_hint,
     cleared_tables,
     stale_after_start,
     stale_findings,
@@ -184,7 +185,12 @@ def _code_warnings(
                 if node.derived_from
                 else "its existing rows are those of the earlier code until it is recomputed"
             )
-            yield turns_stale(node.name, f"{node.name} has changed: {effect}", OTHER_CODE)
+            yield turns_stale(
+                node.name,
+                f"{node.name} has changed: {effect}",
+                OTHER_CODE,
+                accept_hint(topology.app, node.name),
+            )
         elif _has_missed_records(topology, inventory, node):
             message = f"the app has run without {node.name}, which lacks the records of that time"
             yield turns_stale(node.name, message, MISSED_RECORDS)
@@ -193,7 +199,9 @@ def _code_warnings(
                 f"{node.name} depends on {edits[node.name][0]}, which has changed: its existing rows"
                 " are those of the earlier code until it is recomputed"
             )
-            yield turns_stale(node.name, message, OTHER_DEPENDENCIES)
+            yield turns_stale(
+                node.name, message, OTHER_DEPENDENCIES, accept_hint(topology.app, node.name)
+            )
         elif node.name not in migrated and (old := inventory.definition.stores.get(node.name)):
             if has_comparable_code(old, now.stores[node.name]):
                 continue

@@ -75,7 +75,7 @@ def check_start(admin: Admin, topology: Topology) -> Inventory:
 
 def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     app, option = topology.app, admin.settings.option
-    for finding in unimported_steps(admin, topology, inventory):
+    for finding in (unimported := unimported_steps(admin, topology, inventory)):
         log.warning("%s: %s. Hint: %s", app, finding.message, finding.hint)
     for doubt in doubts(topology, inventory, option):
         log.warning("%s: %s", app, doubt)
@@ -105,7 +105,7 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
             gather_topic(app),
             name_and_version(app)[0],
         )
-    if inventory.unused_topics:
+    if inventory.unused_topics and not unimported:  # Those steps would need their topics.
         log.warning(
             "%s: no step uses these topics any more; unless another app does, delete them:"
             " flowlog topics delete %s%s",

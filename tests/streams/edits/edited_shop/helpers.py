@@ -1,4 +1,6 @@
 import functools
+from dataclasses import asdict
+from typing import ClassVar
 
 from . import settings
 from .settings import TIP, WORKER
@@ -80,6 +82,54 @@ class Dispatcher:
 
     def handle(self, customer):
         return getattr(self, f"on_{customer}", int)()
+
+
+TARIFFS = {}
+
+
+def tariff(zone):
+    def register(cls):
+        TARIFFS[zone] = cls()
+        return cls
+
+    return register
+
+
+@tariff(5)
+class Airport:
+    def price(self):
+        return 30
+
+
+class Rule:
+    by_level: ClassVar = {}
+
+    def __init_subclass__(cls, level):
+        cls.by_level[level] = cls
+
+
+class Night(Rule, level=6):
+    def fee(self):
+        return 4
+
+
+class Check:
+    pass
+
+
+class Large(Check):
+    def penalty(self):
+        return 9
+
+
+def charges(tick):
+    total = sum(check().penalty() for check in Check.__subclasses__())
+    total += sum(asdict(settings.gift).values())
+    if tick in TARIFFS:
+        total += TARIFFS[tick].price()
+    if tick in Rule.by_level:
+        total += Rule.by_level[tick]().fee()
+    return total
 
 
 def report():

@@ -36,7 +36,7 @@ def spent(totals: Totals, order: Order) -> Totals:
 @app.table(orders, init=lambda: 3)
 def points(total: int, order: Order) -> int:
     extras = order.weight + order.bonus() + Order.free().cents + hash(order)
-    return total + extras + Tier.PLAIN.points + settings.fee + settings.deposit + 1
+    return total + extras + Tier.PLAIN.points + settings.fee + settings.deposit + settings.handling
 
 
 @app.table(reviews)
@@ -68,6 +68,12 @@ def dispatched(total: int, order: Order) -> int:
     return total + Dispatcher().handle(order.customer)
 
 
+@app.stream(ticks)
+def charged(tick: int) -> int:
+    return tick * helpers.charges(tick)
+
+
+total_of(charged, "charged-total")
 columns = app.table(
     ticks, name="columns", agg=fl.agg(count=fl.count(), doubled=fl.sum(lambda tick: tick * 2))
 )

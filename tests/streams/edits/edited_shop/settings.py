@@ -23,6 +23,20 @@ class Settings:
     fee: int = 9
     deposit: int = field(default_factory=lambda: int(os.environ.get("EDITED_SHOP_DEPOSIT", 2)))
     port: int = 8000  # unrelated
+    handling: int = len("")
+    threads: int = 4  # unrelated
 
 
-settings = Settings()
+settings = Settings(
+    handling=3,
+    threads=8,  # unrelated
+)
+
+
+@dataclass
+class Extras:
+    wrapping: int = 2
+    card: int = len("")
+
+
+gift = Extras(card=3)

@@ -6,8 +6,9 @@ import dis
 import re
 import typing
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import fields, is_dataclass
 from functools import cached_property, lru_cache, partial, partialmethod, singledispatchmethod
 from inspect import getattr_static
 from itertools import chain, islice
@@ -89,6 +90,26 @@ def objects_in(value: Any, own: OwnCode) -> list[object]:
     return [getattr_static(value, "__wrapped__", None)]
 
 
+def registered_in(collection: Any, own: OwnCode) -> str:
+    """The text of a registry: a collection that has functions, classes or instances of the user's.
+
+    A decorator or an `__init_subclass__` may have put them there, so that no statement shows them.
+    Several instances of one class may be data from a file, so only their class counts.
+    """
+    entries: Iterable[tuple[object, object]] = ()
+    if issubclass(type(collection), dict):
+        entries = islice(dict.items(collection), ITEMS_MAX)
+    elif issubclass(type(collection), list | set):
+        entries = (("", item) for item in objects_in(collection, own))
+    texts = set()
+    for key, item in entries:
+        code: Any = item if own.has(item) else type(item)
+        if own.has(code):
+            is_keyed = code is item and type(key) in (str, int)
+            texts.add(f"{key if is_keyed else ''}:{code.__name__}")
+    return ",".join(sorted(texts))
+
+
 def attributes_of(instance: object) -> dict[str, object]:
     """An instance's attributes and slots, in the order of their names."""
     attributes = {}
@@ -107,6 +128,13 @@ def enclosed_by(function: FunctionType) -> Iterator[tuple[str, object]]:
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # An empty cell.
             yield name, cell.cell_contents
+
+
+def field_names(cls: type) -> list[str]:
+    """The fields of a dataclass, a pydantic model or a msgspec struct; none for any other class."""
+    if is_dataclass(cls):
+        return [field.name for field in fields(cls)]
+    return list(getattr(cls, "__pydantic_fields__", getattr(cls, "__struct_fields__", ())))
 
 
 def field_types(cls: type) -> dict[str, Any]:

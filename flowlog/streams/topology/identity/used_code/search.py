@@ -38,10 +38,12 @@ from .module_source import FunctionSyntax, defaults_of, namespace_of
 from .objects import (
     attributes_of,
     enclosed_by,
+    field_names,
     field_types,
     is_lazy,
     members_named_by,
     objects_in,
+    registered_in,
     uses_of,
 )
 from .own_code import OwnCode, is_flowlogs
@@ -59,6 +61,10 @@ from .texts import WITHOUT_SOURCE, definition_text, function_text, syntax_text
 _WITHOUT_CODE: Final = {str, bytes, int, float, bool, NoneType}
 _DEFINITIONS: Final = ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef
 _IMPORTS: Final = ast.Import, ast.ImportFrom
+_USING_ALL_FIELDS: Final = (
+    *("asdict", "astuple", "vars", "__dict__"),
+    *("model_dump", "model_dump_json", "to_builtins"),
+)
 
 
 class CodeSearch:
@@ -137,6 +143,10 @@ class CodeSearch:
         is_named = name in self._named or name.startswith(self._prefixes)
         (self._left if is_named else self._unnamed[name]).append(follow)
 
+    def _when_field_used(self, name: str, follow: Callable[[], None]) -> None:
+        for user in name, *_USING_ALL_FIELDS:
+            self._when_named(user, follow)
+
     def _is_new(self, *parts: object) -> bool:
         """Whether these objects come together for the first time. They are kept, to keep their ids."""
         key = tuple(part if type(part) is str else id(part) for part in parts)
@@ -205,9 +215,8 @@ class CodeSearch:
             self.add(type(value))
             if callable(value):
                 self.add_member_names(members_named_by(value))
-            is_wrapper = callable(value) or hasattr(type(value), "__get__")
             for inner in objects_in(value, self._own):
-                self.add(inner, name if is_wrapper else "")
+                self.add(inner, name)
 
     # Functions
 
@@ -216,12 +225,14 @@ class CodeSearch:
             return
         module, uses = Place.of(function.__globals__), uses_of(function.__code__)
         syntax = module.source.function_of(function.__code__)
-        self.add_member_names(uses.members)
+        self.add_member_names(uses.members | {*uses.variables}.intersection(_USING_ALL_FIELDS))
         self.add((function.__defaults__, function.__kwdefaults__))
         for name in uses.variables:
             self._later(self._follow_name, name, module)
         for name, value in enclosed_by(function):
-            self.add(value, name)
+            self.add(
+                value, "" if type(value) is FunctionType and value.__name__.isidentifier() else name
+            )
             if syntax is not None and not (is_flowlogs(value) or issubclass(type(value), Logger)):
                 self._later(self._follow_name, name, module.around(syntax))
         if syntax is not None:
@@ -233,11 +244,14 @@ class CodeSearch:
         """Follow what only a function's syntax shows: its defaults, its own decorators and its imports."""
         if not self._by_value:
             self._follow_syntax(defaults_of(function), place)
-        for decorator in getattr(function, "decorator_list", ()):
-            if (name := dotted_name(decorator)) and self._own.has(place.value_of(*name)):
-                self._add_constant(f"@{name[-1]}", [decorator], place)
+        self._follow_own_decorators(function, place)
         for syntax in ast.walk(function):
             self._follow_dynamic(syntax, place)
+
+    def _follow_own_decorators(self, definition: ast.AST, place: Place) -> None:
+        for decorator in getattr(definition, "decorator_list", ()):
+            if (name := dotted_name(decorator)) and self._own.has(place.value_of(*name)):
+                self._add_constant(f"@{name[-1]}", [decorator], place)
 
     def _follow_dynamic(self, syntax: ast.AST, place: Place) -> None:
         """Follow an import within a function, or a call of `getattr`."""
@@ -297,14 +311,25 @@ class CodeSearch:
             elif place.is_source_only:
                 self._follow_source_of(name, statement, place)
         if causes:
-            self._add_constant(name, causes, place, self._registered_in(value))
+            causes = self._without_fields(name, causes, value, place)
+            self._add_constant(name, causes, place, registered_in(value, self._own))
 
-    def _registered_in(self, value: object) -> str:
-        """The names of the functions and classes in a collection. A decorator may have added them."""
-        items: list[Any] = (
-            objects_in(value, self._own) if issubclass(type(value), dict | list) else []
-        )
-        return ",".join(sorted({item.__name__ for item in items if self._own.has(item)}))
+    def _without_fields(
+        self, name: str, causes: list[ast.AST], value: object, place: Place
+    ) -> list[ast.AST]:
+        """Take the fields out of `name = Settings(field=...)`. Each counts only if the code uses it."""
+        match causes:
+            case [ast.Call(called, positional, keywords)] if self._own.has(type(value)):
+                is_constructor = dotted_name(called)[-1:] == [type(value).__name__]
+                fields = field_names(type(value)) if is_constructor else []
+                for field in fields:
+                    given = [keyword.value for keyword in keywords if keyword.arg == field]
+                    self._when_field_used(
+                        field, partial(self._add_constant, f"{name}.{field}", given, place)
+                    )
+                others = [keyword for keyword in keywords if keyword.arg not in fields]
+                return [ast.Call(called, positional, others)]
+        return causes
 
     def _follow_source_of(self, name: str, definition: ast.AST, place: Place) -> None:
         """Follow a function or a class whose object is not at hand."""
@@ -361,20 +386,31 @@ class CodeSearch:
             classes = map(module.within, module.source.classes_named(annotation.__qualname__))
             self.values.append((annotation.__name__, annotation))
             self._follow_class(annotation.__name__, list(classes), annotation, is_record=is_record)
+            self._when_named("__subclasses__", partial(self._follow_subclasses, annotation))
             inner = [*annotation.__bases__, *field_types(annotation).values()]
         for part in inner:
             self._later(self._follow_type, part, is_record)
+
+    def _follow_subclasses(self, cls: type) -> None:
+        subclasses: list[type] = type.__subclasses__(cls)
+        self.texts[cls.__name__].add(registered_in(subclasses, self._own))
+        self.add(subclasses)
 
     def _follow_class(
         self, name: str, statements: Sequence[Place], cls: type | None, *, is_record: bool
     ) -> None:
         members = list(members_of(statements, cls, self._own))
         self._classes.append((name, bool(statements), members))
-        has_all_fields = is_record or (cls is not None and issubclass(cls, Enum))
+        for place in statements:
+            self._follow_own_decorators(place.scope, place.around(place.scope))
+        if is_record or (cls is not None and issubclass(cls, Enum)):
+            self.add_member_names(member.name for member in members if member.is_field)
         for member in members:
             follow = partial(self._follow_member, f"{name}.{member.name}", member)
-            if self._by_value or member.is_hook or (member.is_field and has_all_fields):
+            if self._by_value or member.is_hook:
                 self._left.append(follow)
+            elif member.is_field:
+                self._when_field_used(member.name, follow)
             else:
                 self._when_named(member.name, follow)
 
@@ -391,7 +427,7 @@ class CodeSearch:
                 self.texts[name].add(repr(member.value.value))  # It may be spelled `auto()`.
             elif not isinstance(statement, _DEFINITIONS):
                 if causes:
-                    self._add_constant(name, causes, place)
+                    self._add_constant(name, causes, place, registered_in(member.value, self._own))
             elif place.is_source_only or decorators:  # A library may have wrapped the function.
                 self._follow_source_of(name, statement, place)
 
