@@ -181,6 +181,12 @@ def test_the_environment_is_no_edit_for_the_plan(deployed, variable, tmp_path, m
             assert rows_of(t, shop.app) != deployed.rows
 
 
+def test_a_duration_from_the_environment_is_no_edit(deployed, tmp_path, monkeypatch):
+    monkeypatch.setenv("EDITED_SHOP_TTL", "2h")
+    with loaded(tmp_path, FILES) as shop:
+        assert plan_of(deployed.t, shop.app).findings == []
+
+
 def test_an_installed_app_has_the_code_of_its_checkout(deployed, tmp_path):
     edited = FILES | {"models.py": FILES["models.py"].replace("order.gross + 2", "order.gross")}
     for folder, files, stale in ("same", FILES, []), ("edited", edited, ["spent"]):
@@ -227,6 +233,8 @@ VALIDATOR = '    @field_validator("stars")\n    def _new(cls, stars):\n        r
         pytest.param("settings", "handling=3,", "handling=3, fee=1,", ["points"], id="a setting that had its default"),
         pytest.param("main", "total_of(helped,", "total_of(helped.filter(lambda n: n > 0),", ["helped-total"], id="a filter"),
         pytest.param("main", "@app.table(reviews)", "@app.table(reviews, init=lambda: 1)", ["stars"], id="an init"),
+        pytest.param("main", "@app.table(reviews)", "@app.table(reviews, ttl='1h')", ["stars"], id="a ttl"),
+        pytest.param("main", "ttl=helpers.TTL", "ttl='2h'", ["recent"], id="another ttl"),
     ],
 )  # fmt: skip
 def test_new_code_is_an_edit_only_if_earlier_records_would_reach_it(

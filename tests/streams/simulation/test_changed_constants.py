@@ -91,8 +91,12 @@ def test_the_checksums_are_those_that_apps_have_stored(edited):
         "cache": "d4ad5242",
         "calls": "f4dbdf21",
         "gross": "788e230",
+        "its grace=": "f4dbdf21",
+        "its history=": "f4dbdf21",
         "its init=": "0",
         "its merge=": "0",
+        "its ttl=": "f4dbdf21",
+        "its within=": "f4dbdf21",
         "uuid": "d17f50a6",
     }
 

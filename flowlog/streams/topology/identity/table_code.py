@@ -40,6 +40,8 @@ CHECKSUMS_BYTES_MAX: Final = 300_000
 """For all stores together. The definition must fit into one record, with those of its stale tables."""
 _TIMES: Final = "timestamp", "timestamps", "_timestamp"
 """The names by which functions and views read the time of a record."""
+_DURATIONS: Final = "grace", "ttl", "within", "history"
+"""The options that change a table's rows, although its stored state fits any value."""
 
 
 class TableChecksums(NamedTuple):
@@ -141,6 +143,7 @@ class _TableSearch:
         """Search these steps, the tables that their functions query, and the `ts=` of their input."""
         search = self._begin(steps)
         search.texts[STEPS].add(repr([text for step in steps if (text := self._add(step, search))]))
+        search.add_options(_DURATIONS)
         search.finish()
         followed = set(steps)
         while queried := _all_before(search.steps - followed) - followed:

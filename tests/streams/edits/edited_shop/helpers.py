@@ -1,4 +1,5 @@
 import functools
+import os
 from dataclasses import asdict
 from typing import ClassVar
 
@@ -7,6 +8,7 @@ from .settings import TIP, WORKER
 
 seen = {}
 DISCOUNTS = {}
+TTL = os.environ.get("EDITED_SHOP_TTL", "1h")
 
 
 def discount(name):

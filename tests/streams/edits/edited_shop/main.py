@@ -136,7 +136,10 @@ def converted(tick: int, rate: int) -> int:
 total_of(converted, "converted-total")
 
 
-@app.join(ticks, numbers, within="1m")
+WITHIN_S = 5
+
+
+@app.join(ticks, numbers, within=f"{WITHIN_S}s")
 def paired(tick: int, number: int) -> int:
     return tick + number + 1
 
@@ -180,6 +183,12 @@ rolled = ticks.rolling(fl.sum(lambda tick: tick * 2), rows=ROWS, grace="5s", nam
 total_of(rolled.map(sum), "rolled-total")
 LARGEST = 1
 app.table(ticks, name="summary", agg=fl.agg(largest=fl.top(LARGEST, by=int)))
+
+
+GRACE_S = 1
+BY_SECOND = fl.tumbling("1s", grace=f"{GRACE_S}s")
+ticks.count(name="in-time", window=BY_SECOND)
+ticks.count(name="recent", ttl=helpers.TTL)
 
 
 @app.resource

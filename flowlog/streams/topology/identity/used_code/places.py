@@ -102,9 +102,13 @@ def dotted_name(expression: ast.AST) -> list[str]:
 
 
 def declaring_syntax(
-    declarations: Iterable[Declaration], own: OwnCode
+    declarations: Iterable[Declaration], own: OwnCode, *, with_method_calls: bool = True
 ) -> Iterator[tuple[ast.AST, Place]]:
-    """All syntax of the statements that declare some steps, and of those that make their variables."""
+    """All syntax of the statements that declare some steps, and of those that make their variables.
+
+    `with_method_calls`: a statement such as `rules.append(...)` makes its variable too. That also
+    leads from `orders` to the other steps that read it, as in `orders.count()`.
+    """
     left: list[tuple[ast.AST, Place]] = []
     for name, file, line in declarations:
         namespace = namespace_of(name)
@@ -121,11 +125,13 @@ def declaring_syntax(
             seen.add(syntax)
             yield syntax, place
             left += ((child, place) for child in ast.iter_child_nodes(syntax))
-            left += _causes_of(syntax, place, own)
+            for binding, bound_in in _bindings_of(syntax, place, own):
+                if with_method_calls or not isinstance(binding.statement, ast.Expr):
+                    left += ((cause, bound_in) for cause in binding.causes)
 
 
-def _causes_of(syntax: ast.AST, place: Place, own: OwnCode) -> Iterator[tuple[ast.AST, Place]]:
-    """The syntax that makes the value of a name, or of a module's attribute."""
+def _bindings_of(syntax: ast.AST, place: Place, own: OwnCode) -> Iterator[tuple[Binding, Place]]:
+    """The statements that make the value of a name, or of a module's attribute."""
     if isinstance(syntax, ast.Name):
         name, place = syntax.id, place.of_variable(syntax.id)
     elif isinstance(syntax, ast.Attribute) and (owner := dotted_name(syntax.value)):
@@ -135,13 +141,13 @@ def _causes_of(syntax: ast.AST, place: Place, own: OwnCode) -> Iterator[tuple[as
         name, place = syntax.attr, Place.of(vars(module))
     else:
         return
-    for statement, causes in place.bindings.get(name, ()):
-        yield from ((cause, place) for cause in causes)
-        for imported in imports_of(statement, place.namespace):
+    for binding in place.bindings.get(name, ()):
+        yield binding, place
+        for imported in imports_of(binding.statement, place.namespace):
             if imported.bound == name and own.has_module(origin := namespace_of(imported.module)):
                 exporter = Place.of(origin)
-                for binding in exporter.bindings.get(imported.variable, ()):
-                    yield from ((cause, exporter) for cause in binding.causes)
+                for exported in exporter.bindings.get(imported.variable, ()):
+                    yield exported, exporter
 
 
 def arguments_for(

@@ -114,6 +114,19 @@ class CodeSearch:
         """Follow a type of records or rows. All its fields count, because flowlog fills and stores them."""
         self._later(self._follow_type, annotation, True)
 
+    def add_options(self, options: Iterable[str]) -> None:
+        """Follow the arguments that the steps' declarations pass under these keywords."""
+        declared = list(declaring_syntax(self._declarations, self._own, with_method_calls=False))
+        for option in options if declared else ():
+            given = [
+                (syntax.value, place)
+                for syntax, place in declared
+                if isinstance(syntax, ast.keyword) and syntax.arg == option
+            ]
+            self.texts[f"its {option}="].add(str(len(given)))  # Adding the option is an edit too.
+            for argument, place in given:
+                self._add_constant(f"its {option}=", [argument], place)
+
     def add_member_names(self, names: Iterable[str]) -> None:
         for name in sorted(set(names) - self._named):
             self._named.add(name)
