@@ -144,7 +144,7 @@ def check(kind: str, emit: Any, steps: list[Any]) -> None:
 @pytest.mark.parametrize("way", ["agg", "fold", "steps between", "count", "changes"])
 @pytest.mark.parametrize("emit", ["close", "update"])
 def test_closed_hopping_windows_count_once_in_the_same_windows(way, emit, caplog) -> None:
-    app, window = fl.App("app"), fl.hopping(50, every=10)
+    app, window = fl.App("app"), fl.hopping("50ms", every="10ms")
     words = app.topic("words", value=str).by(str, name="by-word")
     closed = words.count(
         name="counts", window=window, emit="update" if way == "changes" else "close"
@@ -181,7 +181,7 @@ def test_closed_hopping_windows_count_once_in_the_same_windows(way, emit, caplog
 
 @pytest.mark.parametrize("way", ["shared by", "function", "other window"])
 def test_hopping_windows_that_count_several_times_are_named(way, caplog) -> None:
-    app, window = fl.App("app"), fl.hopping(50, every=10)
+    app, window = fl.App("app"), fl.hopping("50ms", every="10ms")
     closed = app.topic("words", value=str).count(name="counts", window=window, emit="close")
     if way == "function":
 
