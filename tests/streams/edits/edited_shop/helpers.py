@@ -134,5 +134,9 @@ def charges(tick):
     return total
 
 
+def zone_fee(tick):
+    return int(settings.Zone(tick, len("west")) == settings.CENTRE)
+
+
 def report():
     return 12  # unrelated

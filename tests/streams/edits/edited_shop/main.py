@@ -74,6 +74,13 @@ def charged(tick: int) -> int:
 
 
 total_of(charged, "charged-total")
+
+
+@app.table(ticks)
+def zoned(total: int, tick: int) -> int:
+    return total + tick * helpers.zone_fee(tick)
+
+
 columns = app.table(
     ticks, name="columns", agg=fl.agg(count=fl.count(), doubled=fl.sum(lambda tick: tick * 2))
 )

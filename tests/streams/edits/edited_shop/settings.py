@@ -40,3 +40,12 @@ class Extras:
 
 
 gift = Extras(card=3)
+
+
+@dataclass
+class Zone:
+    ring: int
+    sector: int = 4
+
+
+CENTRE = Zone(ring=5)

@@ -94,6 +94,8 @@ class CodeSearch:
         self._named: set[str] = set()
         self._unnamed = defaultdict[str, list[Callable[[], None]]](list)
         """By name, how to follow the members that no code has named so far."""
+        self._used_whole: set[str] = set()
+        """The names that the code uses not only to get an attribute, as in `point == ORIGIN`."""
         self._prefixes: tuple[str, ...] = ()
         """How the names begin that the code computes for `getattr`."""
         self._classes: list[tuple[str, bool, list[Member]]] = []
@@ -140,9 +142,17 @@ class CodeSearch:
         """Follow all that has been added. More may be added afterwards."""
         while self._left:
             self._left.pop()()
+            if not self._left:
+                self.add_member_names(self._fields_of_whole_objects())
         for name, has_source, members in self._classes:
             listed = [member.name for member in members if self._matters_by_itself(member)]
             self.texts[name].add(f"class with {listed}{'' if has_source else WITHOUT_SOURCE}")
+
+    def _fields_of_whole_objects(self) -> Iterator[str]:
+        """The fields of the constants that the code passes on or compares. It may use any of them."""
+        for name, value in self.values:
+            if name in self._used_whole and self._own.has(cls := type(value)):
+                yield from (*field_names(cls), *field_types(cls))
 
     def _matters_by_itself(self, member: Member) -> bool:
         """Whether adding this member is an edit, although no other code changes."""
@@ -267,7 +277,10 @@ class CodeSearch:
                 self._add_constant(f"@{name[-1]}", [decorator], place)
 
     def _follow_dynamic(self, syntax: ast.AST, place: Place) -> None:
-        """Follow an import within a function, or a call of `getattr`."""
+        """Follow an import within a function, a call of `getattr`, or the use of a whole object."""
+        if not isinstance(syntax, ast.Attribute):
+            for operand in ast.iter_child_nodes(syntax):
+                self._used_whole.update(dotted_name(operand)[-1:])
         for imported in imports_of(syntax, place.namespace):
             self._follow_import(imported, is_source_only=True)
         match syntax:
