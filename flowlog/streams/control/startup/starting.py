@@ -75,7 +75,8 @@ def check_start(admin: Admin, topology: Topology) -> Inventory:
 
 def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     app, option = topology.app, admin.settings.option
-    for finding in (unimported := unimported_steps(admin, topology, inventory)):
+    unimported = unimported_steps(admin, topology, inventory)
+    for finding in unimported:
         log.warning("%s: %s. Hint: %s", app, finding.message, finding.hint)
     for doubt in doubts(topology, inventory, option):
         log.warning("%s: %s", app, doubt)

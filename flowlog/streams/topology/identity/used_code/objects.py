@@ -16,6 +16,7 @@ from operator import attrgetter, methodcaller
 from types import CodeType, FunctionType, MappingProxyType, MethodType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from flowlog.schema.class_fields import pydantic_fields
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.topics import Topic
 
@@ -134,7 +135,9 @@ def field_names(cls: type) -> list[str]:
     """The fields of a dataclass, a pydantic model or a msgspec struct; none for any other class."""
     if is_dataclass(cls):
         return [field.name for field in fields(cls)]
-    return list(getattr(cls, "__pydantic_fields__", getattr(cls, "__struct_fields__", ())))
+    if (declared := pydantic_fields(cls)) is not None:
+        return list(declared)
+    return list(getattr(cls, "__struct_fields__", ()))
 
 
 def field_types(cls: type) -> dict[str, Any]:

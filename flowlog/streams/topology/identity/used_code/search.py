@@ -65,6 +65,7 @@ _USING_ALL_FIELDS: Final = (
     *("asdict", "astuple", "vars", "__dict__"),
     *("model_dump", "model_dump_json", "to_builtins"),
 )
+"""Code that has one of these names may read fields without naming them."""
 
 
 class CodeSearch:
@@ -119,7 +120,9 @@ class CodeSearch:
     def add_options(self, options: Iterable[str]) -> None:
         """Follow the arguments that the steps' declarations pass under these keywords."""
         declared = list(declaring_syntax(self._declarations, self._own, with_method_calls=False))
-        for option in options if declared else ():
+        if not declared:
+            return
+        for option in options:
             given = [
                 (syntax.value, place)
                 for syntax, place in declared
@@ -167,8 +170,8 @@ class CodeSearch:
         (self._left if is_named else self._unnamed[name]).append(follow)
 
     def _when_field_used(self, name: str, follow: Callable[[], None]) -> None:
-        for user in name, *_USING_ALL_FIELDS:
-            self._when_named(user, follow)
+        for used in name, *_USING_ALL_FIELDS:
+            self._when_named(used, follow)
 
     def _is_new(self, *parts: object) -> bool:
         """Whether these objects come together for the first time. They are kept, to keep their ids."""
@@ -253,9 +256,8 @@ class CodeSearch:
         for name in uses.variables:
             self._later(self._follow_name, name, module)
         for name, value in enclosed_by(function):
-            self.add(
-                value, "" if type(value) is FunctionType and value.__name__.isidentifier() else name
-            )
+            has_own_name = type(value) is FunctionType and value.__name__.isidentifier()
+            self.add(value, "" if has_own_name else name)
             if syntax is not None and not (is_flowlogs(value) or issubclass(type(value), Logger)):
                 self._later(self._follow_name, name, module.around(syntax))
         if syntax is not None:
