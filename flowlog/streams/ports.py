@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from flowlog.client.bounded import Clock as Clock
 from flowlog.client.bounded import LogAccess
@@ -107,6 +107,13 @@ class ClusterShape:
     cluster_id: str
     broker_count: int
     replica_counts: Mapping[str, int]
+
+
+class Replicas(NamedTuple):
+    """The number of a partition's replicas, and of those that are in sync."""
+
+    total_count: int
+    in_sync_count: int
 
 
 class CommitRefusedError(FlowlogError):
@@ -338,6 +345,9 @@ class Admin(LogAccess, Protocol):
 
     def describe_topics(self, names: Collection[str]) -> Mapping[str, TopicIdentity]:
         """Describe those of these topics that exist."""
+
+    def replicas(self, topics: Collection[str]) -> Mapping[TopicPart, Replicas]:
+        """Count the replicas of the partitions of those of these topics that exist."""
 
     def refuse_hidden(self, names: Collection[str]) -> None:
         """Raises NOT_ALLOWED if one of these unlisted topics may be hidden, and not absent."""

@@ -14,15 +14,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from math import inf
+from typing import Final
 
 from .timing import TIMING
+
+NO_EPOCH: Final = -1
 
 
 @dataclass(frozen=True, slots=True)
 class LeaderView:
     """A snapshot of what the client knows of a partition's leader.
 
-    epoch: -1 if it is not known.
+    epoch: `NO_EPOCH` if it is not known.
     confirmed_s: a time at which the leader had no records beyond `end_offset`, or -inf.
     failed_s: when the client last had a broken connection, or waited for this leader in vain.
     """
@@ -55,6 +58,28 @@ class Failover:
         self._failed_s = -inf
         """When the new leader was noticed; -inf once the producers are back."""
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether the producers were still awaited after a failure, as of the last view."""
+        return self._noted_s < self._failed_s + self._wait_s
+
+    @property
+    def settled_epoch(self) -> int:
+        """The last epoch whose leader the producers are taken to have found."""
+        return self._epoch - self.has_failed
+
+    def note_busy(self, now_s: float) -> None:
+        """Note that the partition had records shortly before the worker began to follow it."""
+        self._written_s = now_s
+
+    def begin_wait(self, now_s: float) -> None:
+        """Wait for the producers, because a new leader has taken over from one that has failed."""
+        self._failed_s = self._noted_s = now_s
+
+    def end_wait(self) -> None:
+        """Stop waiting for the producers."""
+        self._failed_s = -inf
+
     def note_outage(self, view: LeaderView, now_s: float) -> None:
         """Detect an outage of the leader, and work out when its producers can be back.
 
@@ -78,10 +103,10 @@ class Failover:
             self._written_s = now_s
             # The first records of a new leader may be the last ones that the old one took.
             if self._confirmed_s >= self._failed_s + TIMING.takeover_s:
-                self._failed_s = -inf
+                self.end_wait()
         has_failed = 0 <= self._epoch < view.epoch and now_s - self._silent_s < TIMING.takeover_s
         if has_failed:
-            self._failed_s = now_s
+            self.begin_wait(now_s)
         self._epoch, self._end_offset = max(self._epoch, view.epoch), view.end_offset
         self._confirmed_s = max(self._confirmed_s, view.confirmed_s)
         return has_failed

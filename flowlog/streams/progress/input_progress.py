@@ -30,6 +30,7 @@ class InputProgress:
         "end_offset",
         "ends",
         "given_silence",
+        "has_producers",
         "is_at_end",
         "is_cut_off",
         "is_loading",
@@ -52,6 +53,8 @@ class InputProgress:
         """Whether the client cannot reach the leader, which may have more records."""
         self.awaits_producers = False
         """Whether time must not pass it, although it has no more records; see `Failover`."""
+        self.has_producers = True
+        """False from `end_input` on."""
         self.received_offset = 0
         """The offset after the last message that was received."""
         self.end_offset = -1
@@ -126,7 +129,7 @@ class InputProgress:
 
     def end_input(self) -> None:
         """Let the partition be silent once it is read to its end, as no producer is left."""
-        self.wait_s = 0.0
+        self.wait_s, self.has_producers, self.awaits_producers = 0.0, False, False
         self.producers.own_steps_s = inf
         self.producers.writable_s = -inf
 

@@ -277,6 +277,7 @@ class Committer:
                     definition=definition,
                     migrations=migrations,
                     topic_id=topics.ids.get(topic, ""),
+                    leader_epoch=self._intake.leaders.epoch_to_commit((topic, task.partition)),
                     offset=offset,
                     at_ms=now_ms,
                 )

@@ -1,19 +1,17 @@
 """Hands polled messages to their tasks, and pauses the partitions that have enough buffered.
 
-It also tells the tasks their partitions' end offsets and leader failures, from which they decide
-whether event time may advance.
+It also tells the tasks their partitions' end offsets, from which they decide whether event time may
+advance.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection
 from math import inf
 from typing import Final
 
 from flowlog.streams.control.watches.compaction import CompactionWatch
 from flowlog.streams.ports import BATCH_RECORDS, Polled, TopicPart
-from flowlog.streams.progress.failover import Failover, LeaderView
 from flowlog.streams.progress.inputs import MANY_MESSAGES, InputTopic, scale_for
 from flowlog.streams.progress.sizes import Sizes
 from flowlog.streams.progress.timing import TIMING, Timing
@@ -22,15 +20,9 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.state.budget import StateMemory
 
+from .leader_failures import LeaderFailures
 from .links import Links
 from .upstream_watch import UpstreamWatch
-
-log: Final = logging.getLogger("flowlog.streams.tasks")
-
-_LEADER_FAILED: Final = (
-    "%s: the leader of %s-%d has failed. Windows and timers wait until its producers have found the"
-    " new one, at most %g s (leader_wait=)"
-)
 
 STOCK_BYTES: Final = 4 << 20
 """A slow worker buffers about this much of each partition, or `BATCH_RECORDS` if that is less."""
@@ -73,11 +65,7 @@ class Intake:
         self._held_sizes: dict[TopicPart, Sizes] = {}
         """Of the messages that the version guard holds."""
         self._load_ends: dict[TopicPart, int] = {}
-        self._failovers: dict[TopicPart, Failover] = {}
-        """The failover state of each partition.
-
-        It outlasts the partition's task, because a failed broker often makes tasks start again.
-        """
+        self.leaders = LeaderFailures(links, tasks)
         self._next_sample_s = self._next_ask_s = self._next_check_s = 0.0
         self._role = links.guard.role
         """As of the last samples: another role has other limits."""
@@ -92,10 +80,10 @@ class Intake:
             if task := self._task_of(part):
                 task.progress.inputs[part[0]].is_paused = False
         is_sample_due = now_s >= self._next_sample_s
-        if now_s >= self._next_check_s:
+        if now_s >= self._next_check_s or self.leaders.is_check_urgent(polled):
             self._next_check_s = now_s + TIMING.check_s
             self._keep_to_budget()
-            self._check_leaders(now_s)
+            self.leaders.check(self._paused, now_s)
         has_new_limits = self._admit_more_for(polled)
         fetched = polled.batches
         polled = self._guard.admit(polled, lambda part: self._task_of(part) is not None)
@@ -262,58 +250,6 @@ class Intake:
         }
         self._guard.stop_at_current_ends(parts)
         return bool(parts)
-
-    def _check_leaders(self, now_s: float) -> None:
-        """Tell the tasks which partitions the client cannot fetch, and whose leader has failed."""
-        tasks = self._tasks.running.values()
-        owners = {part: task for task in tasks for part in task.parts}
-        fetched = owners.keys() - self._paused
-        cut_off = self._reader.find_cut_off(fetched, now_s)
-        for part, task in owners.items():
-            task.progress.inputs[part[0]].is_cut_off = part in cut_off
-        if wait_s := self._topics.topology.time_rules.leader_wait_ms / 1000:
-            timed = {
-                (topic, task.partition) for task in tasks for topic in task.progress.timed_topics
-            }
-            ends = self._reader.seen_ends(timed & fetched)
-            for part in timed:
-                progress = owners[part].progress.inputs[part[0]]
-                if part in ends:
-                    failed_s = now_s if part in cut_off else self._reader.last_error_s
-                    confirmed_s = self._reader.confirmed_s(part, ends[part])
-                    view = LeaderView(
-                        self._reader.leader_epoch(part), ends[part], confirmed_s, failed_s
-                    )
-                    self._follow_leader(part, view, wait_s, now_s)
-                failover = self._failovers.get(part) if part in fetched else None
-                progress.awaits_producers = failover is not None and failover.awaits_producers(
-                    now_s
-                )
-                if failover is None or not progress.wait_s:
-                    continue
-                if not progress.is_silent:
-                    progress.producers.writable_s = failover.writable_s
-                if failover.writable_s > now_s:
-                    self._note_outage(owners[part], failover.writable_s)
-
-    def _note_outage(self, owner: Task, writable_s: float) -> None:
-        """Tell a partition's task, and those that may get its records through a repartition topic."""
-        for task in self._tasks.running.values():
-            progress = task.progress
-            if progress.time is not None and (task is owner or progress.upstream.writers):
-                progress.time.note_outage(writable_s)
-
-    def _follow_leader(
-        self, part: TopicPart, view: LeaderView, wait_s: float, now_s: float
-    ) -> None:
-        if (failover := self._failovers.get(part)) is None:
-            self._failovers[part] = Failover(view, wait_s)
-            return
-        failover.note_outage(view, now_s)
-        if failover.is_outdated(now_s):
-            self._failovers[part] = Failover(view, wait_s, failover.writable_s)
-        elif failover.note(view, now_s):
-            log.warning(_LEADER_FAILED, self._topics.topology.app, *part, wait_s)
 
     def _sample_ends(self, task: Task, now_s: float) -> None:
         """Give a task the high watermarks that the client saw last.

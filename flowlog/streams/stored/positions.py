@@ -229,6 +229,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     producer: the worker's transactional id; "" once it has released the task.
     member: the worker's member id; "" once it has released the task.
     topic_id: the id of the topic whose offset is committed; changes if the topic is recreated.
+    leader_epoch: of that topic's partition, if time waits for it; see `runtime/leader_failures`.
     finished: the version log entry that asked the task to finish its in-flight work, once it has;
         see `versions`.
     stopped: the same, once it has processed all that it may read of the app's input.
@@ -283,6 +284,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     member: str = msgspec.field(default="", name="m")
     erasure: ErasureProgress = msgspec.field(default=NO_ERASURE, name="er")
     topic_id: str = msgspec.field(default="", name="i")
+    leader_epoch: int = msgspec.field(default=-1, name="le")
     finished: int = msgspec.field(default=0, name="e")
     stopped: int = msgspec.field(default=0, name="st")
     clock_ms: int = msgspec.field(default=0, name="cl")

@@ -9,6 +9,7 @@ import pytest
 import flowlog as fl
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.losses import noted_losses
+from flowlog.streams.ports import Replicas
 from flowlog.streams.progress.marks import BUSY, IDLE, pack_mark
 from flowlog.streams.runtime import intake, step_runner
 from flowlog.streams.runtime.pacing import POLL_RECORDS
@@ -311,6 +312,88 @@ def test_the_wait_ends_with_records_that_were_sent_to_the_new_leader(start, afte
     run.step({FIRST: 1}, after_s=0.25)
     pass_time(run, 1.5)
     assert (run.marks()[-1] == IDLE) != is_awaited
+
+
+def take_over(run):
+    """The task starts from its last commit, on a worker that has seen nothing of its leader."""
+    run.lose()
+    run.session.committer._intake.leaders._failovers.clear()
+    run.assign(FIRST)
+
+
+@pytest.mark.parametrize(
+    ("quiet_s", "unread_count", "replicas", "epoch", "is_awaited"),
+    [
+        (0, 0, Replicas(3, 2), 1, True),
+        (0, 0, Replicas(3, 3), 1, True),
+        (3, 1, Replicas(3, 2), 1, True),
+        (3, 0, Replicas(3, 2), 1, False),
+        (0, 0, Replicas(3, 2), 0, False),
+        (0, 0, Replicas(1, 1), 1, False),
+    ],
+    ids=["busy", "broker is back", "busy since", "idle", "same leader", "only broker"],
+)
+def test_a_new_owner_waits_for_the_producers_of_a_leader_that_failed_after_the_last_commit(
+    start, caplog, quiet_s, unread_count, replicas, epoch, is_awaited
+):
+    run = start(windowed(leader_wait="15s"), FIRST)
+    pass_time(run, 1, {FIRST: 1})
+    pass_time(run, quiet_s)
+    run.write(FIRST, unread_count)
+    run.cluster.replicas, run.input.leader_epochs[FIRST] = replicas, epoch
+    take_over(run)
+    pass_time(run, 14)
+    assert run.position(FIRST).is_idle != is_awaited
+    assert ("the leader of in-0 has failed" in caplog.text) == is_awaited
+    pass_time(run, 2)
+    assert run.position(FIRST).is_idle
+
+
+@pytest.mark.parametrize("are_producers_back", [False, True])
+def test_a_new_owner_goes_on_with_the_wait_of_the_last(start, are_producers_back):
+    run = start(windowed(), FIRST)
+    run.cluster.replicas = Replicas(3, 3)
+    pass_time(run, 1, {FIRST: 1})
+    replace_leader(run)
+    pass_time(run, 3)
+    pass_time(run, 0.5, {FIRST: int(are_producers_back)})
+    for _ in range(2):
+        take_over(run)
+        pass_time(run, 5)
+    assert run.position(FIRST).is_idle == are_producers_back
+
+
+@pytest.mark.parametrize(("in_sync_count", "is_awaited"), [(2, True), (3, False)])
+def test_a_first_owner_waits_for_the_producers_of_a_partition_that_lacks_a_replica(
+    start, in_sync_count, is_awaited
+):
+    run = start(windowed())
+    run.cluster.replicas, run.input.leader_epochs[FIRST] = Replicas(3, in_sync_count), 4
+    run.write(FIRST)
+    run.assign(FIRST)
+    pass_time(run, 5)
+    assert run.position(FIRST).is_idle != is_awaited
+
+
+def test_a_leader_that_fails_right_after_a_task_has_moved_is_waited_for(start):
+    run = start(windowed(), FIRST)
+    pass_time(run, 1, {FIRST: 1})
+    take_over(run)
+    pass_time(run, 0.5)
+    replace_leader(run)
+    pass_time(run, 20)
+    assert not run.position(FIRST).is_idle
+
+
+def test_the_end_of_the_input_ends_the_wait_for_producers(start):
+    run = start(windowed(), FIRST)
+    pass_time(run, 1, {FIRST: 1})
+    replace_leader(run)
+    pass_time(run, 3)
+    assert not run.position(FIRST).is_idle
+    run.task.progress.end_input()
+    pass_time(run, 1)
+    assert run.position(FIRST).is_idle
 
 
 def test_idle_close_waits_for_the_producers_of_a_failed_leader(start):

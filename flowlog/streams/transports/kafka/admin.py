@@ -25,6 +25,7 @@ from flowlog.streams.ports import (
     ClusterShape,
     Committed,
     OutRow,
+    Replicas,
     TopicPart,
 )
 from flowlog.streams.transports.shared.producer_rules import owner_of
@@ -58,6 +59,13 @@ class KafkaAdmin(ClusterLogs, Admin):
 
     def describe_topics(self, names: Collection[str]) -> Mapping[str, TopicIdentity]:
         return topics.describe_topics(self._cluster, names)
+
+    def replicas(self, topics: Collection[str]) -> dict[TopicPart, Replicas]:
+        return {
+            (topic.name, row.partition_index): Replicas(len(row.replica_nodes), len(row.isr_nodes))
+            for topic in self._cluster.wire.metadata(topics).topics
+            for row in topic.partitions
+        }
 
     def refuse_hidden(self, names: Collection[str]) -> None:
         self._cluster.refuse_hidden(names)

@@ -18,6 +18,7 @@ from flowlog.streams.ports import (
     ClusterShape,
     Committed,
     OutRow,
+    Replicas,
     TopicPart,
 )
 
@@ -88,6 +89,10 @@ class MemoryAdmin(Admin):
     def describe_topics(self, names: Collection[str]) -> Mapping[str, TopicIdentity]:
         topics, ids = self._cluster.topics, self._cluster.topic_ids
         return {name: TopicIdentity(ids[name], len(topics[name])) for name in names if name in ids}
+
+    def replicas(self, topics: Collection[str]) -> dict[TopicPart, Replicas]:
+        parts = self.partitions(topics)
+        return {(part.topic, part.number): self._cluster.replicas for part in parts}
 
     def offset_ranges(self, parts: Collection[Partition]) -> dict[Partition, OffsetRange]:
         logs = {part: self._cluster.log(part.topic, part.number) for part in parts}

@@ -10,7 +10,7 @@ from typing import Final
 
 from flowlog.client.errors import topic_not_found
 from flowlog.streams.partitioner import partition_of
-from flowlog.streams.ports import BY_KEY, Committed, OutRow, TopicPart
+from flowlog.streams.ports import BY_KEY, Committed, OutRow, Replicas, TopicPart
 
 from .group import Group
 from .log import Log, Message, Transaction
@@ -73,6 +73,8 @@ class MemoryCluster:
         """Whether it deletes records on request. Otherwise tests can read all that was written."""
         self.away_s = -inf
         """When its broker was last away."""
+        self.replicas = Replicas(1, 1)
+        """What it reports for each partition."""
         self.change_count = 0
         """Grows with every write and commit."""
         self._is_incremental = is_incremental
