@@ -7,6 +7,8 @@ would still let a fetch or a commit reach another cluster.
 from __future__ import annotations
 
 import threading
+from dataclasses import dataclass
+from math import inf
 from typing import Any, Final
 
 from .errors import WRONG_CLUSTER, ClientError
@@ -14,10 +16,22 @@ from .errors import WRONG_CLUSTER, ClientError
 OLD_BROKER: Final = "a broker is older than Kafka 2.5"
 
 
+@dataclass(slots=True)
+class Contact:
+    """What all connections to one broker have learned of it, in monotonic time.
+
+    heard_s: when it last answered on any of them.
+    doubted_before_s: one has timed out, so those that have been silent since then may be dead too.
+    """
+
+    heard_s: float = -inf
+    doubted_before_s: float = -inf
+
+
 class ClusterPin:
     """The cluster identity that the clients of one worker or connection share.
 
-    The first broker that responds decides.
+    The first broker that responds decides. They also share what they learn of the brokers.
     """
 
     def __init__(self, cluster_id: str | None = None) -> None:
@@ -30,10 +44,15 @@ class ClusterPin:
         """Why this cluster needs librdkafka, once a client has found that out."""
         self.reached: dict[Any, str] = {}
         """For each broker's address, the IP address that has responded last."""
+        self._contacts: dict[Any, Contact] = {}
         self.lock = threading.Lock()
 
     def __reduce__(self) -> tuple[Any, ...]:
         return ClusterPin, (self.cluster_id,)
+
+    def contact(self, address: object) -> Contact:
+        """What is known of the broker at this address."""
+        return self._contacts.setdefault(address, Contact())
 
     def check(self, cluster_id: str | None, address: object) -> None:
         """Take the id that a broker has named. Raises WRONG_CLUSTER if it is another cluster's."""

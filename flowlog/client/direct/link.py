@@ -3,6 +3,10 @@
 Requests are written and answered in the order of `send`. When the connection fails, all requests
 that have no response fail with it, and none is sent again: the caller knows what is safe to repeat.
 The next `send` connects again, after a backoff. `Brokers.pump` drives all links of a client.
+
+A firewall may forget all connections at once. So when one times out, the program's other connections
+to that broker are *doubted* until they get an answer. An idle one is replaced before its next request,
+and a request that the broker may hold for long gets only the usual time.
 """
 
 from __future__ import annotations
@@ -106,6 +110,9 @@ class Link:
         self._filled_bytes = 0
         self._progress_s = -inf
         """When the oldest request in flight, or its response, last moved."""
+        self._heard_s = -inf
+        """When this connection last got anything."""
+        self._contact = dialer.pin.contact(address)
         self.throttled_until_s = self._hold_until_s = -inf
         """The end of a backoff, or of the broker's throttling."""
         self._backoff_s = 0.0
@@ -144,7 +151,7 @@ class Link:
         """When `on_time` has work, unless the socket is ready before."""
         deadline_s = self._idle_end_s()
         if self._in_flight:
-            deadline_s = max(self._progress_s, self._hold_until_s) + self._in_flight[0].timeout_s
+            deadline_s = self._silence_end_s()
         if self._dial is not None:
             return inf if self._dial.outcome is None else -inf
         if self._queued and not self._unwritten and not (self._in_flight and self._is_login_due()):
@@ -172,19 +179,35 @@ class Link:
         if self._is_silent(now_s):
             self.on_ready(selectors.EVENT_READ)  # This process may have been the silent one.
             if self._is_silent(now_s):
+                # A connection that was answered early in this silence may have died since.
+                doubted_s = max(self._contact.doubted_before_s, (self._progress_s + now_s) / 2)
+                self._contact.doubted_before_s = doubted_s
                 self._lose(TimeoutError())
         if self._queued:
             self._start_queued(now_s)
-        elif now_s >= self._progress_s + self._dialer.idle_s and now_s >= self._idle_end_s():
+        elif now_s >= self._idle_end_s():
             self._hang_up()
 
+    @property
+    def _is_doubted(self) -> bool:
+        return self._heard_s < self._contact.doubted_before_s
+
     def _idle_end_s(self) -> float:
-        is_idle = self._connection is not None and not (self._in_flight or self._queued)
-        return self._progress_s + self._dialer.idle_s if is_idle else inf
+        if self._connection is None or self._in_flight or self._queued:
+            return inf
+        return -inf if self._is_doubted else self._progress_s + self._dialer.idle_s
+
+    def _silence_end_s(self) -> float:
+        timeout_s = self._in_flight[0].timeout_s
+        if self._is_doubted:
+            timeout_s = min(timeout_s, self._dialer.timeout_s)
+        return max(self._progress_s, self._hold_until_s) + timeout_s
 
     def _is_silent(self, now_s: float) -> bool:
-        since_s = max(self._progress_s, self._hold_until_s)
-        return bool(self._in_flight) and now_s >= since_s + self._in_flight[0].timeout_s
+        return bool(self._in_flight) and now_s >= self._silence_end_s()
+
+    def _note_answer(self) -> None:
+        self._progress_s = self._heard_s = self._contact.heard_s = time.monotonic()
 
     # Connecting
 
@@ -206,7 +229,8 @@ class Link:
             self.close()
             raise outcome
         else:
-            self._connection, self._progress_s = outcome, time.monotonic()
+            self._connection = outcome
+            self._note_answer()
             outcome.socket.setblocking(False)
             self._listen(selectors.EVENT_READ)
 
@@ -302,7 +326,7 @@ class Link:
                     self._fill(self._frame, size)
                 if not size:
                     raise EOFError("it closed the connection")
-                self._progress_s = time.monotonic()
+                self._note_answer()
                 if is_plain and not self._in_flight:
                     return
         except _WOULD_BLOCK:

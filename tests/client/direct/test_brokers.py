@@ -87,6 +87,52 @@ def test_pipelined_frames_of_any_size_arrive_whole_and_in_order(
     assert server.client_ids == {"mine"}
 
 
+def forget_connections(server):
+    """As a firewall does: the connections that have had a fetch get no further response."""
+    served, forgotten = set(), set()
+
+    def answer(_request):
+        if threading.current_thread() in forgotten:
+            return SILENCE
+        served.add(threading.current_thread())
+        return Fetched()
+
+    server.handlers[FETCH] = answer
+    return lambda: forgotten.update(served)
+
+
+def test_a_timeout_renews_the_idle_connections_of_all_clients_that_share_a_pin(server, connect):
+    forget, settings = forget_connections(server), server.settings().pinned()
+    first, second = connect(settings), connect(settings)
+    for brokers in first, second:
+        brokers.wait_for_topics([], 60)
+        wait(brokers, fetch(brokers))
+    forget()
+    with pytest.raises(ClientError, match=f"127.0.0.1:{server.port} did not respond"):
+        wait(first, fetch(first, timeout_s=0.1))
+    assert wait(second, fetch(second, timeout_s=3600)) == Fetched()
+
+
+@pytest.mark.parametrize("has_other_failed", [True, False])
+def test_a_long_request_gets_the_usual_time_only_after_another_connection_has_timed_out(
+    server, connect, has_other_failed
+):
+    forget, brokers = (
+        forget_connections(server),
+        known(connect, server, {"socket.timeout.ms": 1000}),
+    )
+    for lane in "long", "other":
+        wait(brokers, fetch(brokers, lane=lane))
+    forget()
+    long = fetch(brokers, lane="long", timeout_s=3600)
+    if has_other_failed:
+        fetch(brokers, lane="other")
+        pump_until(brokers, lambda: long.is_done)
+        assert long.error.code == "TIMED_OUT"
+    else:
+        assert brokers.link(1, "long").deadline_s() >= long.sent_s + 3600
+
+
 @pytest.mark.parametrize(
     ("response", "code"),
     [
