@@ -21,6 +21,7 @@ from flowlog.client.offsets import Partition
 from flowlog.client.polling import PartitionReader as PartitionReader
 from flowlog.client.polling import Polled as Polled
 from flowlog.client.polling import TopicPart as TopicPart
+from flowlog.client.reach import Broker as Broker
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, TopicIdentity
 from flowlog.errors import FlowlogError
@@ -328,6 +329,19 @@ class Admin(LogAccess, Protocol):
 
     def in_background(self, call: Callable[[], T]) -> Future[T]:
         """Make requests without waiting for them."""
+
+    # Brokers
+
+    def needed_brokers(
+        self, topics: Collection[str], group: str, transactional_id: str
+    ) -> set[Broker]:
+        """The leaders of these topics, and the coordinators of the group and of the id, if any."""
+
+    def silent_brokers(self, brokers: Collection[Broker]) -> set[Broker]:
+        """Those of these brokers that do not respond."""
+
+    def running_brokers(self, brokers: Collection[Broker]) -> set[Broker]:
+        """Those of these brokers that the cluster hears from. It fails without an active controller."""
 
     # Topics
 

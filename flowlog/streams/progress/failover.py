@@ -39,8 +39,9 @@ class LeaderView:
 class Failover:
     """A tracker of one partition's leaders, which notices when one has failed.
 
-    A leader has failed if it fell silent, and the partition then got a new leader epoch. One that
-    hands over in good order is never silent, and it sends its producers on to the next.
+    A leader has failed if it fell silent, and the partition then got a new leader epoch. The same holds
+    if the records stopped before the change: a leader that is cut from its followers still answers.
+    One that hands over in good order takes records until then, and sends its producers on to the next.
     """
 
     def __init__(self, first: LeaderView, wait_s: float, writable_s: float = -inf) -> None:
@@ -54,7 +55,7 @@ class Failover:
         self._written_s = -inf
         """When the end offset last moved."""
         self._silent_s = -inf
-        """When the leader was last found silent while the partition was busy."""
+        """When the leader was last found silent or stalled while the partition was busy."""
         self._failed_s = -inf
         """When the new leader was noticed; -inf once the producers are back."""
 
@@ -97,7 +98,7 @@ class Failover:
         It is called periodically while the partition is fetched.
         """
         self._noted_s = now_s
-        if self._is_silent(now_s):
+        if self._is_silent(now_s) or self._has_stalled(now_s):
             self._silent_s = now_s
         if view.end_offset > self._end_offset:
             self._written_s = now_s
@@ -118,6 +119,10 @@ class Failover:
     def is_outdated(self, now_s: float) -> bool:
         """Whether the partition was not fetched for so long that any wait would be over."""
         return now_s - self._noted_s > self._wait_s + TIMING.busy_s
+
+    def _has_stalled(self, now_s: float) -> bool:
+        """Whether the partition's records stopped so recently that a failure may be the cause."""
+        return TIMING.silent_s < now_s - self._written_s < TIMING.busy_s
 
     def _is_silent(self, now_s: float) -> bool:
         """Whether the leader is silent, and the partition was busy when it last answered."""

@@ -216,12 +216,14 @@ class Committer:
     def _patience(self, started_s: float, *, is_releasing: bool) -> GiveUp:
         """Return the test for giving up a commit.
 
-        A commit waits for a broker for ever, unless the worker stops or all tasks are leaving.
+        A commit waits for a broker for ever, unless the worker stops, makes way or gives up all tasks.
         """
         links = self._links
         releases_all = is_releasing and not links.input.is_incremental
 
         def give_up() -> bool:
+            if links.is_making_way():
+                return True
             links.matches.check_commit()  # The broker may refuse a deleted topic's offsets forever.
             links.topics.maybe_check()  # The producer waits for a deleted topic to come back.
             now_s = self._steps.watchdog.progress_s = links.clock.monotonic_s()

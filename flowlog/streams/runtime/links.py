@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from flowlog.streams.control.logs.matches import MatchWatch
@@ -18,7 +19,8 @@ class Links:
     """A session's Kafka clients (see `ports`), its clock and stop signal, and its checks of the cluster.
 
     app: the application id, which is also the group's.
-    stop: set when the worker is asked to stop.
+    stop: set when the worker is asked to stop, or has to make way.
+    is_making_way: whether it is cut off, and leaves without a last commit; see `ReachWatch`.
     quick_admin: like `admin`, with a short timeout.
     guard: restricts what this version of the app reads and writes, as while it is being rebuilt.
     formats: says which data formats the worker may write during a rolling upgrade.
@@ -30,6 +32,7 @@ class Links:
     app: str
     clock: Clock
     stop: threading.Event
+    is_making_way: Callable[[], bool]
     admin: Admin
     quick_admin: Admin
     guard: VersionGuard

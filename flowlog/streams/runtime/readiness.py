@@ -22,7 +22,7 @@ def unready_reason(session: Session) -> str | None:
     tasks = session.tasks
     if is_stuck(session):
         return STUCK
-    if reason := session.links.guard.query_refusal_reason():
+    if reason := session.reach.unready_reason() or session.links.guard.query_refusal_reason():
         return reason
     if not session.has_joined:
         return "the sources of tables are taking their snapshots"

@@ -50,6 +50,7 @@ from .intake import Intake
 from .links import Links
 from .membership import Membership
 from .pacing import LivePacing, LockstepPacing, Pacing
+from .reach_watch import ReachWatch
 from .step_runner import StepRunner
 from .task_loop import TaskLoop
 from .timekeeper import Timekeeper
@@ -87,6 +88,7 @@ class SessionOptions:
     input_end: InputEnd = field(default_factory=InputEnd)
     backlog: Backlog | None = None
     timing: Timing = TIMING
+    reach: ReachWatch = field(default_factory=ReachWatch)
     on_topology: Callable[[Topology], None] = lambda topology: None
 
     def timing_of(self, topology: Topology) -> Timing:
@@ -132,9 +134,9 @@ class Session:
         with ExitStack() as stack:
             self._backlog = options.backlog
             self._kept = options.backlog.kept if options.backlog else None
-            self.links = _connect(
-                stack, app, transport, stop, is_alone=options.is_alone, kept=self._kept
-            )
+            self.reach, stop = options.reach, options.reach.new_stop(stop)
+            self.links = _connect(stack, app, transport, stop, options, kept=self._kept)
+            self.reach.follow(self.links)
             self.topology = self.links.topics.topology
             options.on_topology(self.topology)
             self._transport, self._connectors = transport, options.connectors
@@ -209,7 +211,7 @@ class Session:
 
     def release(self) -> None:
         """Commit, and end all tasks."""
-        if self.links.guard.is_outdated:
+        if self.links.guard.is_outdated or self.links.is_making_way():
             self.committer.drop_work()
         self.membership.on_revoked(self.tasks.partitions())
 
@@ -324,8 +326,8 @@ def _connect(
     app: RunnableApp,
     transport: Transport,
     stop: threading.Event,
+    options: SessionOptions,
     *,
-    is_alone: bool,
     kept: KeptResults | None,
 ) -> Links:
     admin = transport.open_admin()
@@ -350,11 +352,12 @@ def _connect(
         app=topics.topology.app,
         clock=transport.clock,
         stop=stop,
+        is_making_way=lambda: options.reach.is_making_way,
         admin=admin,
         quick_admin=quick_admin,
         guard=guard,
         formats=FormatGate(
-            quick_admin, topics.topology, guard.finished_upgrade_ms, is_alone=is_alone
+            quick_admin, topics.topology, guard.finished_upgrade_ms, is_alone=options.is_alone
         ),
         matches=matches,
         topics=topics,

@@ -63,6 +63,7 @@ from flowlog.streams.transports.kafka.login_watch import LoginWatch
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 
 from .commit_check import CommitsLostError
+from .reach_watch import CHECK_S
 from .session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from .watchdog import CallTooLongError
 
@@ -160,9 +161,10 @@ class Worker(ServedWorker):
             on_topology=self._follow_topology,
         )
         self.counters, self.input_end = self._options.counters, self._options.input_end
+        self._reach = self._options.reach
         self._http_address, self._open_pages = http, open_pages
         self._server: HttpServer | None = None
-        self._tables: RoutedTables | None = None
+        self._tables = None
         self._reporter = Reporter()
         if http is None and self.connectors.endpoints:
             raise ConfigError(
@@ -198,6 +200,7 @@ class Worker(ServedWorker):
             try:
                 with self._logins.watching(stop) as own_stop:
                     self._transport.cluster.metadata()  # A wrong address fails at once.
+                    self._reach.start(self._transport)
                     self._keep_running(own_stop)
             except Exception as error:
                 if open_files.is_out_of_files(error):
@@ -207,8 +210,12 @@ class Worker(ServedWorker):
                     error.try_command = grant_app_command(self._transport.settings.user)
                 raise
             finally:
+                self._reach.close()
                 self.connectors.close()
                 self._stop_queries()
+                if self._server is not None:
+                    self._server.stop()
+                    self._server = None
                 self._reporter.close()
 
     def _out_of_files(self) -> StateError:
@@ -261,7 +268,19 @@ class Worker(ServedWorker):
                     raise
                 log.warning("%s: %s; starting again", self._name, error)
                 stop.wait(RESTART_PAUSE_S)
+            self._stay_out(stop)
             if stop.is_set():
+                return
+
+    def _stay_out(self, stop: threading.Event) -> None:
+        """Between two sessions, stay out of all groups for as long as the worker has to make way."""
+        while True:
+            if self.has_started:
+                self._session.watchdog.note_poll()
+            if not self._reach.is_making_way:
+                return
+            self.connectors.close()
+            if stop.wait(CHECK_S / 4):
                 return
 
     def _fall_back(self) -> bool:
@@ -311,7 +330,7 @@ class Worker(ServedWorker):
                 session.step()
             session.release()
         finally:
-            # Across these restarts, the address stays.
+            # Across these restarts, queries are passed on.
             if session.has_joined and not session.is_outdated:
                 self._stop_queries()
 
@@ -335,12 +354,10 @@ class Worker(ServedWorker):
         session.committer.address = self.own_address
 
     def _stop_queries(self) -> None:
+        """Refuse queries until the next session. The HTTP port stays open for the probes."""
         if self._tables is not None:
             self._tables = None
             self._app.set_query_service(None)
-        if self._server is not None:
-            self._server.stop()
-            self._server = None
 
     def _release_port(self) -> None:
         """Close the HTTP socket in a child process.

@@ -262,6 +262,21 @@ class TracedApp:
         "view": view,
     }
 
+    def write(self, simulation, one):
+        key = heartbeat_key(one.partition, self.partitions)
+        _, _, key, id_ = one.record or (0, "", key, ~HEARTBEATS.index(key))
+        value = json.dumps({"id": id_, "at": one.time_ms, "bit": 1 << id_ - 1 if id_ > 0 else 0})
+        simulation.write(one.topic, (key.encode(), value.encode(), one.time_ms, None, None))
+
+    def read(self, simulation):
+        """The results, each as sorted ids, and the ids of the late records."""
+        out, late = (
+            [json.loads(m.value()) for m in simulation.cluster.read(t)]
+            for t in ("out", self.late_name)
+        )
+        late_ids = {[*one.values()][-1].bit_length() for one in late} - {0}  # The last is "bit".
+        return [sorted(ids) for ids in out if ids and min(ids) > 0], late_ids
+
     def batch(self):
         """The results if no record is late, each as sorted ids."""
         events = [(at, key, id_) for at, _, key, id_ in self.records]
@@ -310,27 +325,14 @@ def run_traced(seed, fault_seed):
         writes = schedule(
             pick, app.records, app.partitions, app.wait_s, keeps_talking=pick.random() < 0.3
         )
-
-        def write(one):
-            key = heartbeat_key(one.partition, app.partitions)
-            _, _, key, id_ = one.record or (0, "", key, ~HEARTBEATS.index(key))
-            value = json.dumps(
-                {"id": id_, "at": one.time_ms, "bit": 1 << id_ - 1 if id_ > 0 else 0}
-            ).encode()
-            simulation.write(one.topic, (key.encode(), value, one.time_ms, None, None))
-
+        write = partial(app.write, simulation)
         simulation.start_workers(pick.randint(1, 3))
         simulation.settle(pick.choice((0.25, None)))
         drive(simulation, writes, write)
         for topic, partition in product("ab", range(app.partitions)):
             write(Write(0, topic, partition, END_MS, None))
         simulation.settle()
-        out, late = (
-            [json.loads(m.value()) for m in simulation.cluster.read(t)]
-            for t in ("out", app.late_name)
-        )
-        results = [sorted(ids) for ids in out if ids and min(ids) > 0]
-        late_ids = {[*one.values()][-1].bit_length() for one in late} - {0}  # The last is "bit".
+        results, late_ids = app.read(simulation)
         allowed = {one[3] for one in may_be_late(writes, grace_ms=app.grace_ms, wait_s=app.wait_s)}
         simulation.note(f"{len(allowed)} records may be late, and {len(late_ids)} are")
         differences = list(app.differences(results, late_ids, allowed))

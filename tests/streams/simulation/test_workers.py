@@ -1,10 +1,13 @@
 """Random apps on several workers with faults give the results of a batch computation."""
 
 from collections import Counter
+from math import inf
 
 import pytest
 
-from tests.streams.simulation import lagging
+from flowlog.streams.runtime import reach_watch
+from flowlog.streams.runtime.leader_failures import LeaderFailures
+from tests.streams.simulation import cuts, lagging
 from tests.streams.simulation.planted import BUGS
 from tests.streams.simulation.runs import TURNS, problem, run
 
@@ -20,6 +23,26 @@ def test_a_random_app_gives_the_batch_results(seed):
 @pytest.mark.parametrize("seed", range(40))
 def test_only_what_the_rule_allows_is_late_when_producers_lag_pause_and_load_files(seed):
     assert not lagging.problem(seed)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(len(cuts.FAULTS)))
+def test_results_resume_and_none_is_late_when_the_network_fails_in_silence(seed):
+    assert not cuts.problem(seed)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("bug", "first_seed", "text"),
+    [
+        ((LeaderFailures, "note_assigned", lambda *_: None), 13, "late against the rule"),
+        ((reach_watch, "CUT_OFF_S", inf), 6, "during the fault"),
+    ],
+    ids=["a new owner knows of no failure", "no worker makes way"],
+)
+def test_the_simulated_network_shows_a_planted_bug(monkeypatch, bug, first_seed, text):
+    monkeypatch.setattr(*bug)
+    assert any(text in cuts.problem(seed) for seed in range(first_seed, 300, len(cuts.FAULTS)))
 
 
 @pytest.mark.thorough

@@ -59,6 +59,7 @@ class MemoryWorker:
             timing=replace(TIMING, wait_s=WAIT_S),
         )
         self.input_end = self._options.input_end
+        self.reach = self._options.reach
         self._stop = threading.Event()
 
     def step(self) -> None:
@@ -97,6 +98,10 @@ class MemoryWorker:
     def _step(self) -> None:
         if self.session is not None and self.session.is_over:
             self._finish()
+        if self.reach.is_making_way:
+            self.connectors.close()
+            self.machine.run_background()
+            return
         if self.session is None:
             self.session = Session(self.app, self.transport, self._options, self._stop)
         self.machine.run_background()

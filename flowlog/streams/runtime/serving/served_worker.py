@@ -13,6 +13,7 @@ from flowlog.config.sections import HttpSettings
 from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.ports import Admin
 from flowlog.streams.queries.owners import Owners
+from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.readiness import is_stuck, unready_reason
@@ -50,6 +51,8 @@ class ServedWorker:
     _reporter: Reporter
     _session: Session
     """The current one, or between two the last."""
+    _tables: RoutedTables | None
+    """None while it refuses queries, after a session has ended."""
 
     @property
     def topology(self) -> Topology:
@@ -135,12 +138,16 @@ class ServedWorker:
 
     def query_refusal_reason(self) -> str | None:
         """Why external queries are refused; None if they are served."""
+        if self._tables is None:
+            return self._session.reach.unready_reason() or "the worker is starting again"
         return self._session.links.guard.query_refusal_reason()
 
     def unready_reason(self) -> str | None:
         """Why the worker is not ready; None if it is."""
         if self._logins.refusal:
             return "the brokers refuse its login"
+        if self._tables is None:
+            return self.query_refusal_reason()
         return unready_reason(self._session)
 
     def connect(self) -> Connection:

@@ -8,11 +8,12 @@ from contextlib import AbstractContextManager
 from typing import TypeVar
 
 from flowlog.base.background import in_background
-from flowlog.client import groups, offsets, topics
+from flowlog.client import groups, offsets, reach, topics
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.committed import committed_entries
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings, settings_of
+from flowlog.client.direct.brokers import GROUP, TRANSACTION, CoordinatorOf
 from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
 from flowlog.client.groups import GroupDetail
 from flowlog.client.offsets import Partition
@@ -22,6 +23,7 @@ from flowlog.client.topics import NewTopic, TopicIdentity
 from flowlog.streams.ports import (
     Admin,
     AdminTransaction,
+    Broker,
     ClusterShape,
     Committed,
     OutRow,
@@ -51,6 +53,18 @@ class KafkaAdmin(ClusterLogs, Admin):
 
     def in_background(self, call: Callable[[], T]) -> Future[T]:
         return in_background(call, "flowlog-admin")
+
+    def needed_brokers(
+        self, topics: Collection[str], group: str, transactional_id: str
+    ) -> set[Broker]:
+        coordinators = CoordinatorOf(GROUP, group), CoordinatorOf(TRANSACTION, transactional_id)
+        return reach.needed_brokers(self._cluster, topics, coordinators)
+
+    def silent_brokers(self, brokers: Collection[Broker]) -> set[Broker]:
+        return reach.silent_brokers(self._cluster, brokers)
+
+    def running_brokers(self, brokers: Collection[Broker]) -> set[Broker]:
+        return reach.running_brokers(self._cluster, brokers)
 
     def partition_counts(self) -> dict[str, int]:
         return {

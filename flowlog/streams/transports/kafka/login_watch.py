@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
+from flowlog.base.background import FollowingEvent
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import AUTH_FAILED, ClientError
 from flowlog.client.settings import Address, ClientSettings
@@ -23,7 +24,6 @@ log: Final = logging.getLogger("flowlog.streams.worker")
 PATIENCE_S: Final = 15.0
 PAUSE_S: Final = 3.0
 LOGIN_S: Final = 5.0
-_RELAY_S: Final = 0.5
 
 
 class LoginWatch:
@@ -52,9 +52,8 @@ class LoginWatch:
         if not self.is_needed:
             yield stop
             return
-        own = self._stop = threading.Event()
+        own = self._stop = FollowingEvent(stop)
         self.refusal, self._is_final = None, False
-        threading.Thread(target=_relay, args=(stop, own), name="flowlog-stop", daemon=True).start()
         try:
             yield own
         finally:
@@ -100,9 +99,3 @@ class LoginWatch:
                 if error.code == AUTH_FAILED:
                     refusal = error
         return refusal
-
-
-def _relay(source: threading.Event, target: threading.Event) -> None:
-    while not target.is_set():
-        if source.wait(_RELAY_S):
-            target.set()

@@ -15,6 +15,7 @@ from flowlog.client.topics import NewTopic, TopicIdentity
 from flowlog.streams.ports import (
     Admin,
     AdminTransaction,
+    Broker,
     ClusterShape,
     Committed,
     OutRow,
@@ -53,6 +54,18 @@ class MemoryAdmin(Admin):
         except ClientError as error:
             future.set_exception(error)
         return future
+
+    def needed_brokers(
+        self, topics: Collection[str], group: str, transactional_id: str
+    ) -> set[Broker]:
+        """None: a cluster in memory has no network."""
+        return set()
+
+    def silent_brokers(self, brokers: Collection[Broker]) -> set[Broker]:
+        return set()
+
+    def running_brokers(self, brokers: Collection[Broker]) -> set[Broker]:
+        return set(brokers)
 
     def refuse_hidden(self, names: Collection[str]) -> None:
         """Refuse nothing: a cluster in memory has no ACLs."""

@@ -1,0 +1,180 @@
+"""Notices that a worker is cut off from brokers, and has it leave its tasks to other workers.
+
+A worker that reaches its group's coordinator stays in the group, even if it cannot reach another
+broker. It then commits nothing, and its open transaction holds up the other workers too.
+
+So the worker ends its session if a broker that it needs stays silent, the cluster still hears from that
+broker, and another worker is there. It comes back once the broker answers or is no longer part of the
+cluster, or if no other worker is left. Only unanswered requests count, and never a slow task.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Collection
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+from flowlog.base.background import FollowingEvent
+from flowlog.base.logs import RARELY
+from flowlog.client.errors import ClientError, is_transient
+from flowlog.errors import FlowlogError
+from flowlog.streams.ports import Background, Broker, Transport, Work
+
+from .links import Links
+
+log: Final = logging.getLogger("flowlog.streams.worker")
+
+CHECK_S: Final = 1.0
+CLOSE_WAIT_S: Final = 0.5
+CUT_OFF_S: Final = 15.0
+"""Longer than a cluster takes, by default, to replace a broker that has failed."""
+PATIENCE_MAX_S: Final = 300.0
+LOOKUP_S: Final = 30.0
+"""How often the brokers that it needs are looked up while all of them answer."""
+
+
+class ReachWatch:
+    """A watcher of a worker's contact with the brokers. It outlasts the worker's sessions.
+
+    It runs as background work. Any thread may read its findings.
+    """
+
+    def __init__(self) -> None:
+        self._links: Links | None = None
+        self._session_stop = threading.Event()
+        self._needed: set[Broker] = set()
+        self._next_lookup_s = -inf
+        self._silent_since_s: dict[Broker, float] = {}
+        self._group_silent_since_s = inf
+        self._group_problem = ""
+        self._cut_off: set[Broker] = set()
+        """The brokers because of which the worker has left its group."""
+        self._patience_s = CUT_OFF_S
+        self._is_closed = False
+        self._background: Background | None = None
+
+    @property
+    def is_making_way(self) -> bool:
+        """Whether the worker has to leave its groups, and stay out of them."""
+        return bool(self._cut_off)
+
+    def unready_reason(self) -> str | None:
+        """Why the worker can answer no query; None if it can."""
+        if cut_off := self._cut_off:
+            return f"it cannot reach {_names(cut_off)}, and leaves its tasks to other workers"
+        return self._group_problem or None
+
+    def new_stop(self, stop: threading.Event) -> threading.Event:
+        """The stop signal for a new session: it follows `stop`, and is also set to make way."""
+        self._session_stop = own = FollowingEvent(stop)
+        if self.is_making_way:
+            own.set()
+        return own
+
+    def follow(self, links: Links) -> None:
+        """Watch the brokers that this session needs."""
+        self._links, self._next_lookup_s = links, -inf
+
+    def start(self, transport: Transport) -> None:
+        """Begin to watch. There is nothing to check until `follow` is called."""
+        self._is_closed = False
+        self._background = transport.start("flowlog-reach", self._watch())
+
+    def close(self) -> None:
+        """Stop watching. A check that waits for a silent broker is left to end by itself."""
+        self._is_closed = True
+        if self._background is not None:
+            self._background.join(CLOSE_WAIT_S)
+
+    def _watch(self) -> Work:
+        while not self._is_closed:
+            if (links := self._links) is not None:
+                try:
+                    self._check(links)
+                except FlowlogError as error:  # The worker's own requests report what is wrong.
+                    log.debug("%s: cannot check the brokers: %s", links.app, error)
+            yield CHECK_S
+
+    def _check(self, links: Links) -> None:
+        started_s = links.clock.monotonic_s()
+        self._check_group(links)
+        is_current = False
+        if self._silent_since_s or started_s >= self._next_lookup_s:
+            with suppress(ClientError):
+                self._look_up(links)
+                is_current, self._next_lookup_s = True, started_s + LOOKUP_S
+        silent = links.quick_admin.silent_brokers(self._needed)
+        since_s = self._silent_since_s = {
+            broker: self._silent_since_s.get(broker, started_s) for broker in silent
+        }
+        if not silent:
+            self._patience_s = CUT_OFF_S
+        if self.is_making_way:
+            self._maybe_come_back(links, silent)
+            return
+        now_s = links.clock.monotonic_s()
+        if overdue := [broker for broker in silent if now_s >= since_s[broker] + CUT_OFF_S]:
+            silent_s = now_s - min(since_s.values())
+            text = "%s: no response from %s for %d s"
+            log.warning(text, links.app, _names(overdue), silent_s, extra=RARELY)
+            if is_current and silent_s >= self._patience_s:
+                self._maybe_make_way(links, overdue)
+
+    def _check_group(self, links: Links) -> None:
+        """Note for how long the group's commits cannot be read, which say who may answer a query."""
+        started_s, topics = links.clock.monotonic_s(), links.topics.topology.source_topics()
+        try:
+            links.quick_admin.commits(links.app, [(topic, 0) for topic in topics[:1]])
+        except ClientError as error:
+            if is_transient(error):
+                self._group_silent_since_s = min(self._group_silent_since_s, started_s)
+                if links.clock.monotonic_s() >= self._group_silent_since_s + CUT_OFF_S:
+                    self._group_problem = f"it cannot reach its group's coordinator: {error}"
+                    log.warning("%s: %s", links.app, self._group_problem, extra=RARELY)
+                return
+        self._group_silent_since_s, self._group_problem = inf, ""
+
+    def _look_up(self, links: Links) -> None:
+        topology = links.topics.topology
+        written = (name for part in topology.sub_topologies for name in part.written_topics)
+        topics = {*topology.source_topics(), *topology.own_topics(), *written}
+        producer = links.output.transactional_id
+        self._needed = links.quick_admin.needed_brokers(topics, links.app, producer)
+
+    def _maybe_make_way(self, links: Links, silent: Collection[Broker]) -> None:
+        running = links.quick_admin.running_brokers(silent)
+        if running and not self._is_alone(links):
+            self._cut_off = running
+            log.warning("%s: %s", links.app, self.unready_reason())
+            self._session_stop.set()
+
+    def _maybe_come_back(self, links: Links, silent: Collection[Broker]) -> None:
+        if not silent:
+            log.info("%s: it reaches the brokers that it needs, and joins again", links.app)
+        elif self._is_alone(links):
+            log.warning("%s: no other worker is left, so it joins again", links.app)
+            # All workers may be cut off alike. They must not leave and join over and over.
+            self._patience_s = min(2 * self._patience_s, PATIENCE_MAX_S)
+            self._silent_since_s = dict.fromkeys(silent, links.clock.monotonic_s())
+        else:
+            self._cut_off = set(silent)
+            return
+        self._cut_off = set()
+
+    def _is_alone(self, links: Links) -> bool:
+        """Whether the group is known to have no other member.
+
+        A worker that cannot ask the coordinator is no member either, and has no tasks to keep.
+        """
+        try:
+            members = links.quick_admin.members(links.app)
+        except ClientError:
+            return False
+        return all(member.member_id == links.input.member_id() for member in members)
+
+
+def _names(brokers: Collection[Broker]) -> str:
+    return " and ".join(map(str, sorted(brokers, key=lambda broker: broker.node_id)))
