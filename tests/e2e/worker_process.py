@@ -13,7 +13,7 @@ from typing import Any
 from urllib.error import HTTPError, URLError
 from urllib.request import ProxyHandler, build_opener
 
-from flowlog.base.ports import free_port
+from flowlog.base.ports import LOOPBACK, free_port
 from tests.process import Process
 
 STOP_S = 20.0
@@ -32,19 +32,21 @@ class WorkerProcess:
         properties: Mapping[str, str],
         *,
         standbys: bool = False,
+        host: str = LOOPBACK,
     ) -> None:
-        """`properties` are librdkafka's."""
+        """`properties` are librdkafka's. `host` is where its HTTP server listens."""
         self._command = [sys.executable, "-m", "flowlog", "worker", app, "-b", bootstrap]
         self._command += [part for item in properties.items() for part in ("-X", "=".join(item))]
         self._command += ["--standbys"] * standbys
         self._folder = folder
+        self._host = host
         self.name = name
         self.http = ""
         self._process: Process | None = None
 
     def start(self) -> None:
         assert self._process is None, "it runs already"
-        self.http = f"127.0.0.1:{free_port()}"
+        self.http = f"{self._host}:{free_port()}"
         options = ["--http", self.http, "--state-dir", str(self._folder / self.name)]
         self._process = Process([*self._command, *options], self._log_path)
 

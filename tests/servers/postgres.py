@@ -66,9 +66,9 @@ class PostgresServer:
         [self.port] = free_ports(1)
         self.url = f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
         self._settings = {
+            "listen_addresses": "127.0.0.1",
             **(settings or {}),
             "wal_level": wal_level,
-            "listen_addresses": "127.0.0.1",
             "port": str(self.port),
             "unix_socket_directories": "",
         }

@@ -1,10 +1,12 @@
 """A network of its own for the brokers of a cluster, whose links can be cut and slowed down.
 
 Each broker runs in a network namespace on one bridge; clients stay outside. For root on Linux.
+In a `Network` the sender of a lost packet gets an error at once, and in a `RoutedNetwork` it gets none.
 """
 
 from __future__ import annotations
 
+import ctypes
 import os
 import shutil
 import socket
@@ -14,6 +16,7 @@ import time
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 from selectors import EVENT_READ, DefaultSelector
 from typing import Final
 
@@ -23,6 +26,9 @@ DELAY_S: Final = 0.1
 ETH_P_ALL, SOL_PACKET, PACKET_VNET_HDR, PACKET_IGNORE_OUTGOING, SO_RCVBUFFORCE = 3, 263, 15, 23, 33
 OWN_LOOPBACK: Final = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 """A command prefix. No other program can then take the port of a dead broker."""
+CLONE_NEWNET: Final = 0x40000000
+ROUTER, CLIENTS = 253, 254
+"""The nodes of the router, and of the programs outside."""
 
 
 def has_namespaces() -> bool:
@@ -49,11 +55,24 @@ class Network:
         """The start of a command that is to run where the broker is."""
         return ["ip", "netns", "exec", f"{self._name}-{node}"]
 
+    @contextmanager
+    def entered(self, node: int) -> Iterator[None]:
+        """The sockets and processes that this thread makes within the block are those of the node."""
+        with (
+            open("/proc/thread-self/ns/net") as outside,
+            open(f"/run/netns/{self._name}-{node}") as inside,
+        ):
+            _enter(inside.fileno())
+            try:
+                yield
+            finally:
+                _enter(outside.fileno())
+
     def open(self) -> None:
         bridge = self._name
         # Without an address of its own, a bridge changes it when a link leaves.
         _run("ip", "link", "add", bridge, "address", "02:00:00:00:00:01", "type", "bridge")
-        _run("ip", "address", "add", f"{self._subnet}.254/24", "dev", bridge)
+        _run("ip", "address", "add", f"{self.address(CLIENTS)}/24", "dev", bridge)
         _run("ip", "link", "set", bridge, "up")
         for node in self._nodes:
             space, outer = f"{self._name}-{node}", f"{self._name}v{node}"
@@ -100,6 +119,74 @@ class Network:
 
     def _inside(self, node: int, *command: str) -> None:
         _run(*self.prefix(node), *command)
+
+
+class RoutedNetwork(Network):
+    """All packets pass a router, also those of the clients, so that they can be lost in silence."""
+
+    def __init__(self, nodes: Sequence[int]) -> None:
+        super().__init__([*nodes, ROUTER])
+
+    def open(self) -> None:
+        super().open()
+        with self.entered(ROUTER):
+            _set_ipv4("ip_forward", 1)
+            for link in "all", "link0":
+                _set_ipv4(f"conf/{link}/send_redirects", 0)  # They would lead around the router.
+                _set_ipv4(f"conf/{link}/rp_filter", 0)  # It would cut the other direction too.
+        route = "ip", "route", "replace", f"{self._subnet}.0/24", "via", self.address(ROUTER)
+        _run(*route, "dev", self._name, "onlink")
+        for node in set(self._nodes) - {ROUTER}:
+            self._inside(node, *route, "dev", "link0", "onlink")
+
+    def add_address(self, node: int, other: int) -> None:
+        """The node also answers at the address of `other`, which has no namespace."""
+        self._inside(node, "ip", "address", "add", self.address(other), "dev", "link0")
+
+    def cut(self, sender: int, receiver: int) -> None:
+        self._drop(f"from {self.address(sender)} to {self.address(receiver)}")
+
+    def separate(self, one: int, other: int) -> None:
+        """Cut both directions."""
+        self.cut(one, other)
+        self.cut(other, one)
+
+    def isolate(self, *nodes: int) -> None:
+        """Nothing reaches these nodes, and nothing leaves them."""
+        self._drop(*(f"{side} {self.address(node)}" for node in nodes for side in ("from", "to")))
+
+    def forget_connections(self, node: int) -> int:
+        """Drop the packets of the node's open connections, but not of new ones. Returns their number."""
+        command = [*self.prefix(node), "ss", "-Htn4", "state", "established"]
+        lines = subprocess.check_output(command, text=True).splitlines()
+        connections = [[end.split(":") for end in line.split()[2:4]] for line in lines]
+        self._drop(
+            *(
+                f"from {source[0]} to {target[0]} ipproto 6 sport {source[1]} dport {target[1]}"
+                for ends in connections
+                for source, target in (ends, ends[::-1])
+            )
+        )
+        return len(connections)
+
+    def _drop(self, *selectors: str) -> None:
+        def change_rules(verb: str) -> None:
+            rules = "".join(f"rule {verb} {selector} blackhole\n" for selector in selectors)
+            command = [*self.prefix(ROUTER), "ip", "-batch", "-"]
+            subprocess.run(command, input=rules, text=True, check=True)
+
+        change_rules("add")
+        self._repairs.callback(change_rules, "del")
+
+
+def _enter(namespace_descriptor: int) -> None:
+    """Python has `os.setns` only since 3.12."""
+    if ctypes.CDLL(None, use_errno=True).setns(namespace_descriptor, CLONE_NEWNET):
+        raise OSError(ctypes.get_errno(), "cannot enter the network namespace")
+
+
+def _set_ipv4(name: str, value: int) -> None:
+    Path("/proc/sys/net/ipv4", name).write_text(str(value))
 
 
 @contextmanager

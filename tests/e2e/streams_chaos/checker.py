@@ -13,9 +13,9 @@ SHOWN = 5
 
 def differences(expected: Results, found: Results) -> list[str]:
     """What is missing, there twice, or wrong; nothing if all is well."""
-    lines = _compare("sale", expected.sales, found.sales)
-    lines += _compare("answer", expected.asked, found.asked)
-    lines += _compare("closed window", expected.closed, found.closed)
+    lines = compare("sale", expected.sales, found.sales)
+    lines += compare("answer", expected.asked, found.asked)
+    lines += compare("closed window", expected.closed, found.closed)
     if found.late:
         lines.append(f"{found.late} sales were said to be late")
     totals = expected.totals["batch"]
@@ -25,7 +25,7 @@ def differences(expected: Results, found: Results) -> list[str]:
     return lines
 
 
-def _compare(what: str, expected: Iterable[Any], found: Iterable[Any]) -> list[str]:
+def compare(what: str, expected: Iterable[Any], found: Iterable[Any]) -> list[str]:
     wanted, there = Counter(expected), Counter(found)
     missing, surplus = sorted(wanted - there), sorted(there - wanted)
     lines = []

@@ -1,0 +1,203 @@
+"""One fault from start to end: a healthy app, the fault, the healing, and the comparison of results."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from tests.e2e.hosts.app import PARTITIONS, TOPICS
+from tests.e2e.hosts.checker import differences, row_of
+from tests.e2e.hosts.deployment import WORKERS, Deployment
+from tests.e2e.hosts.faults import FAULTS, Harm
+from tests.e2e.hosts.load import INTERVAL_S
+from tests.e2e.hosts.observer import Observer
+from tests.e2e.hosts.outcome import Outcome
+from tests.e2e.hosts.pauses import longest_pauses
+from tests.e2e.hosts.readers import sink_rows
+from tests.e2e.hosts.reports import Probes
+from tests.e2e.kill.load import create_topic
+from tests.e2e.running_worker import read_committed
+from tests.waiting import Deadline
+
+HEALTHY_S: Final = 5.0
+"""A healthy app has given the results of so many seconds of new orders."""
+FALSE_REPORT: Final = "has lost the last commits"
+log: Final = logging.getLogger(__name__)
+
+
+def run_scenario(outcome: Outcome, data: Path, logs: Path, limit_s: float) -> None:
+    """It fills in `outcome` as it goes. `limit_s` is that of each wait."""
+    deployment = Deployment(data, logs)
+    with deployment.running():
+        _Scenario(deployment, outcome, limit_s).run()
+    outcome.problems += deployment.killable.crashes()
+    for path in sorted(logs.glob("worker-*.log")):
+        if FALSE_REPORT in path.read_text():
+            outcome.problems.append(f"{path.stem} says that the cluster {FALSE_REPORT}")
+
+
+class _Scenario:
+    def __init__(self, deployment: Deployment, outcome: Outcome, limit_s: float) -> None:
+        self._deployment, self._outcome, self._limit_s = deployment, outcome, limit_s
+        self._observer = Observer(self._deployment)
+
+    def run(self) -> None:
+        deployment, observer = self._deployment, self._observer
+        for topic in "orders", "customers":
+            create_topic(deployment.bootstrap, topic, PARTITIONS)
+        observer.load.send_customers()
+        deployment.start_stopped()
+        with observer.watching():
+            with observer.sending():
+                problems = self._wait_until_healthy()
+                assert not problems, f"the app did not start: {problems}"
+                self._run_fault()
+            self._note("at the end", self._wait(lambda: self._awaited(len(observer.load.sent))))
+        self._note("at the end", self._wrong_results())
+
+    def _run_fault(self) -> None:
+        deployment, observer = self._deployment, self._observer
+        log.info("controller %s, coordinator %s", deployment.controller(), deployment.coordinator())
+        log.info("leaders %s, readers %s", deployment.input_leaders(), deployment.input_readers())
+        before = {node: observer.latest_probes(node) for node in WORKERS}
+        start_s = time.monotonic()
+        harm = FAULTS[self._outcome.fault](deployment)
+        log.info("FAULT: %s", harm.description)
+        order_count = self._order_count_in(harm.least_s)
+
+        def unmet() -> Iterator[str]:
+            yield from self._awaited(order_count, harm)
+            yield from self._probe_problems(harm, before)
+            yield from self._doctor_problems(harm)
+
+        with observer.diagnosing():
+            self._note("during the fault", self._wait(unmet))
+            self._outcome.stalled = self._stalled_kinds(order_count, harm)
+        self._note("during the fault", self._deaths(start_s))
+        self._outcome.probes = [self._describe_probes(node, start_s) for node in WORKERS]
+        checks = (finding.check for findings in observer.diagnoses for finding in findings)
+        self._outcome.doctor = list(dict.fromkeys(checks)) or ["nothing"]
+
+        log.info("HEALING")
+        deployment.network.heal()
+        deployment.start_stopped()
+        healed_s = time.monotonic()
+        self._note("after healing", self._wait_until_healthy())
+        self._measure(harm, healed_s, start_s)
+
+    def _measure(self, harm: Harm, healed_s: float, start_s: float) -> None:
+        found, now_s = self._observer.waits(), time.monotonic()
+        # A result that was due just before the fault may be the one that waits longest.
+        found = [wait for wait in found if wait.readable_s > start_s]
+        for kind in {wait.kind for wait in found}:
+            own = [wait for wait in found if wait.kind == kind]
+            excused_s = healed_s if _is_excused(kind, harm) else 0
+            self._outcome.pauses_s |= longest_pauses(
+                own, start_s=0, end_s=healed_s, now_s=now_s, excused_s=excused_s
+            )
+        self._outcome.later_pauses_s = longest_pauses(
+            found, start_s=healed_s, end_s=math.inf, now_s=now_s
+        )
+        log.info("pauses %s, later %s", self._outcome.pauses_s, self._outcome.later_pauses_s)
+
+    def _wait_until_healthy(self) -> list[str]:
+        def unmet() -> Iterator[str]:
+            for node in WORKERS:
+                probes = self._observer.latest_probes(node)
+                if not (probes.is_alive and probes.is_ready and probes.tasks):
+                    yield f"worker {node} is {probes}"
+            for problem in self._deployment.cluster_problems(time.time_ns() // 1_000_000)[:1]:
+                yield f"the cluster is not healthy: {problem}"
+
+        if problems := self._wait(unmet):
+            return problems
+        order_count = self._order_count_in(HEALTHY_S)
+        return self._wait(lambda: [*self._awaited(order_count)] or unmet())
+
+    def _wait(self, unmet: Callable[[], Iterable[str]]) -> list[str]:
+        """Wait until nothing is unmet. Returns what still is at the limit."""
+        deadline = Deadline(self._limit_s)
+        while (problems := list(unmet())) and not deadline.has_passed():
+            self._observer.check_threads()
+            for worker in self._deployment.workers.values():
+                if worker.is_running:
+                    worker.running()  # It fails if the worker has ended by itself.
+            time.sleep(1)
+        return problems
+
+    def _order_count_in(self, seconds: float) -> int:
+        return len(self._observer.load.sent) + PARTITIONS * math.ceil(seconds / INTERVAL_S)
+
+    def _stalled_kinds(self, order_count: int, harm: Harm | None) -> list[str]:
+        kinds = self._observer.awaited_kinds(order_count)
+        return [kind for kind in kinds if not (harm and _is_excused(kind, harm))]
+
+    def _awaited(self, order_count: int, harm: Harm | None = None) -> Iterator[str]:
+        if len(self._observer.load.sent) < order_count:
+            yield "the orders are not sent yet"
+        elif kinds := self._stalled_kinds(order_count, harm):
+            yield f"these results have not come: {', '.join(kinds)}"
+
+    def _probe_problems(self, harm: Harm, before: dict[int, Probes]) -> Iterator[str]:
+        for node, worker in self._deployment.workers.items():
+            probes = self._observer.latest_probes(node)
+            if harm.stops_everything:
+                if probes.tasks != before[node].tasks:
+                    yield f"worker {node} has not kept its tasks"
+            elif node == harm.unready_worker:
+                if probes.is_ready:
+                    yield f"worker {node} says that it is ready"
+                if probes.tasks and harm.must_give_up_tasks:
+                    yield f"worker {node} has not given up its tasks"
+            elif worker.is_running and not probes.is_ready:
+                yield f"worker {node} is not ready"
+
+    def _doctor_problems(self, harm: Harm) -> Iterator[str]:
+        if not self._observer.diagnoses:
+            yield "doctor has not answered"
+        else:
+            yield from harm.doctor_problems(self._observer.diagnoses[-1])
+
+    def _deaths(self, start_s: float) -> Iterator[str]:
+        """A restart does not mend the network, so a worker must not ask for one."""
+        for node, worker in self._deployment.workers.items():
+            changes = self._observer.probes[node]
+            if worker.is_running and any(at_s > start_s and not p.is_alive for at_s, p in changes):
+                yield f"worker {node} has failed its liveness probe"
+
+    def _describe_probes(self, node: int, start_s: float) -> str:
+        if not self._deployment.workers[node].is_running:
+            return f"{node}: gone"
+        texts, last = [], "alive, ready"
+        for at_s, probes in self._observer.probes[node]:
+            if at_s > start_s and str(probes) != last:
+                last = str(probes)
+                texts.append(f"{last} at {at_s - start_s:.0f} s")
+        return f"{node}: {' → '.join(texts) or last}"
+
+    def _wrong_results(self) -> Iterator[str]:
+        """Read all results again, with librdkafka."""
+        bootstrap = self._deployment.bootstrap
+        found = {
+            kind: [row_of(message.value()) for message in read_committed(bootstrap, topic)]
+            for kind, topic in TOPICS.items()
+        }
+        with self._deployment.connect_to_database() as database:
+            found["sink"] = sink_rows(database)
+        sent = self._observer.load.sent
+        yield from differences([one.order for one in sent], found)
+        if late := read_committed(bootstrap, "late"):
+            yield f"{len(late)} of {len(sent)} orders were late"
+
+    def _note(self, when: str, problems: Iterable[str]) -> None:
+        for problem in problems:
+            log.info("PROBLEM %s: %s", when, problem)
+            self._outcome.problems.append(f"{when}: {problem}")
+
+
+def _is_excused(kind: str, harm: Harm) -> bool:
+    return harm.stops_everything or (harm.stops_the_sink and kind == "sink")
