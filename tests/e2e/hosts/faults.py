@@ -32,6 +32,10 @@ class Harm:
     least_s: float = 20.0
     """The results of the orders that are sent for so long must come. It outlasts the brokers' failover."""
 
+    def stops(self, kind: str) -> bool:
+        """Whether no result of this kind can come while the harm lasts."""
+        return self.stops_everything or (self.stops_the_sink and kind == "sink")
+
 
 def _other_broker(deployment: Deployment) -> int:
     """One that is neither the group's coordinator nor the controller."""
@@ -61,12 +65,12 @@ def sink_worker_vanishes(deployment: Deployment) -> Harm:
     """A lock holds the sink in the middle of a transaction until its host is gone."""
     waiting = """SELECT host(client_addr) FROM pg_stat_activity
         WHERE wait_event_type = 'Lock' AND client_addr <> '127.0.0.1'"""
-    with deployment.connect_to_database() as locker, deployment.connect_to_database() as watcher:
-        with locker.transaction():
-            locker.execute(f"LOCK TABLE {SINK_TABLE} IN SHARE MODE")
-            [address] = wait_until(lambda: watcher.execute(waiting).fetchone(), "a waiting sink")
-            worker = deployment.worker_at(address)
-            deployment.vanish(worker)
+    connect = deployment.connect_to_database
+    with connect() as watcher, connect() as locker, locker.transaction():
+        locker.execute(f"LOCK TABLE {SINK_TABLE} IN SHARE MODE")
+        [address] = wait_until(lambda: watcher.execute(waiting).fetchone(), "a waiting sink")
+        worker = deployment.worker_at(address)
+        deployment.vanish(worker)
     return Harm(f"worker {worker} vanishes within a transaction of its sink")
 
 
@@ -116,7 +120,7 @@ def database_moves(deployment: Deployment) -> Harm:
 
 def database_away(deployment: Deployment) -> Harm:
     def problems(findings: Sequence[Finding]) -> Iterator[str]:
-        if not any("sink" in finding.message for finding in findings):
+        if not any("sink" in finding.message.split() for finding in findings):
             yield "doctor does not report the sink"
 
     deployment.network.isolate(DATABASE)

@@ -23,6 +23,7 @@ from tests.waiting import stretched
 LIMIT_S: Final = 150.0
 """Of each wait. A default producer alone may wait a minute, before the app gets its records."""
 WAIT_COUNT: Final = 6
+ROOT: Final = Path(__file__).parents[3]
 DATA: Final = Path("/run")
 OWN_MACHINE: Final = (
     *("setpriv", "--pdeathsig", "KILL"),
@@ -37,7 +38,7 @@ def start(fault: str, logs: Path, transport: str, limit_s: float = LIMIT_S) -> P
     """Killing the process ends all that it has started."""
     command = [*OWN_MACHINE, sys.executable, "-m", __name__, fault, logs.resolve(), limit_s]
     variables = {**os.environ, "FLOWLOG_TRANSPORT": transport, "TMPDIR": str(DATA)}
-    return Process(command, logs / "run.log", env=variables, cwd=Path(__file__).parents[3])
+    return Process(command, logs / "run.log", env=variables, cwd=ROOT)
 
 
 def read_outcome(fault: str, logs: Path) -> Outcome:

@@ -10,7 +10,7 @@ import math
 import threading
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from tests.e2e.hosts.app import WINDOW_MS
@@ -67,13 +67,9 @@ def waits(sent: Sequence[SentOrder], arrivals: Arrivals) -> Iterator[Wait]:
             yield Wait(kind, due_s, arrivals.readable_s(kind, row))
 
 
-def longest_pauses(
-    found: Sequence[Wait], *, start_s: float, end_s: float, now_s: float, excused_s: float = 0
-) -> dict[str, float]:
-    """By kind, of the results that fell due in [start_s, end_s). Time before `excused_s` does not count."""
+def longest_pauses(found: Iterable[Wait], *, now_s: float) -> dict[str, float]:
+    """By kind. A result that has not come has waited until now."""
     pauses = defaultdict[str, float](float)
     for wait in found:
-        if start_s <= wait.due_s < end_s:
-            pause_s = min(wait.readable_s, now_s) - max(wait.due_s, excused_s)
-            pauses[wait.kind] = max(pauses[wait.kind], pause_s)
+        pauses[wait.kind] = max(pauses[wait.kind], min(wait.readable_s, now_s) - wait.due_s)
     return dict(pauses)

@@ -87,22 +87,17 @@ class _Scenario:
         deployment.start_stopped()
         healed_s = time.monotonic()
         self._note("after healing", self._wait_until_healthy())
-        self._measure(harm, healed_s, start_s)
+        self._measure(harm, start_s=start_s, healed_s=healed_s)
 
-    def _measure(self, harm: Harm, healed_s: float, start_s: float) -> None:
-        found, now_s = self._observer.waits(), time.monotonic()
-        # A result that was due just before the fault may be the one that waits longest.
-        found = [wait for wait in found if wait.readable_s > start_s]
-        for kind in {wait.kind for wait in found}:
-            own = [wait for wait in found if wait.kind == kind]
-            excused_s = healed_s if _is_excused(kind, harm) else 0
-            self._outcome.pauses_s |= longest_pauses(
-                own, start_s=0, end_s=healed_s, now_s=now_s, excused_s=excused_s
-            )
-        self._outcome.later_pauses_s = longest_pauses(
-            found, start_s=healed_s, end_s=math.inf, now_s=now_s
-        )
-        log.info("pauses %s, later %s", self._outcome.pauses_s, self._outcome.later_pauses_s)
+    def _measure(self, harm: Harm, *, start_s: float, healed_s: float) -> None:
+        during, later = [], []
+        for wait in self._observer.waits():
+            if wait.due_s >= healed_s:
+                later.append(wait)
+            elif wait.readable_s > start_s:  # It may have been due just before the fault.
+                during.append(wait._replace(due_s=healed_s) if harm.stops(wait.kind) else wait)
+        self._outcome.pauses_s = longest_pauses(during, now_s=time.monotonic())
+        self._outcome.later_pauses_s = longest_pauses(later, now_s=time.monotonic())
 
     def _wait_until_healthy(self) -> list[str]:
         def unmet() -> Iterator[str]:
@@ -134,7 +129,7 @@ class _Scenario:
 
     def _stalled_kinds(self, order_count: int, harm: Harm | None) -> list[str]:
         kinds = self._observer.awaited_kinds(order_count)
-        return [kind for kind in kinds if not (harm and _is_excused(kind, harm))]
+        return [kind for kind in kinds if not (harm and harm.stops(kind))]
 
     def _awaited(self, order_count: int, harm: Harm | None = None) -> Iterator[str]:
         if len(self._observer.load.sent) < order_count:
@@ -197,7 +192,3 @@ class _Scenario:
         for problem in problems:
             log.info("PROBLEM %s: %s", when, problem)
             self._outcome.problems.append(f"{when}: {problem}")
-
-
-def _is_excused(kind: str, harm: Harm) -> bool:
-    return harm.stops_everything or (harm.stops_the_sink and kind == "sink")
