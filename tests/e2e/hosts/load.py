@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import itertools
 import json
+import math
 import time
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from confluent_kafka import Producer
@@ -32,8 +33,8 @@ DISCOUNTS: Final = {key: discount for discount, key in enumerate(KEYS, 1)}
 @dataclass
 class SentOrder:
     order: Order
-    acknowledged_s: float | None = None
-    """On the monotonic clock."""
+    acknowledged_s: float = math.inf
+    sent_s: float = field(default_factory=time.monotonic)
 
 
 def orders_with(number: int, at: int) -> list[Order]:
@@ -61,6 +62,13 @@ class Load:
             self._send(SentOrder(order))
         while (left_s := end_s - time.monotonic()) > 0:
             self._producer.poll(left_s)
+
+    def has_delivered(self, order_count: int) -> bool:
+        """Whether the cluster has acknowledged the first orders."""
+        return sum(one.acknowledged_s < math.inf for one in self.sent[:order_count]) == order_count
+
+    def longest_wait_s(self) -> float:
+        return max(min(one.acknowledged_s, time.monotonic()) - one.sent_s for one in self.sent)
 
     def flush(self) -> None:
         assert self._producer.flush(FLUSH_S) == 0, "the producer could not deliver its records"

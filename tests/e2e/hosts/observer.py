@@ -56,17 +56,18 @@ class Observer:
 
     @contextmanager
     def diagnosing(self) -> Iterator[None]:
-        """Run `doctor` again and again. The last run ends with the block, not after it."""
-        with self._repeating(self._diagnose, DOCTOR_INTERVAL_S):
+        """Run `doctor` again and again."""
+        stop = threading.Event()
+        with self._repeating(partial(self._diagnose, stop), DOCTOR_INTERVAL_S, stop):
             yield
 
     def waits(self, order_count: int | None = None) -> list[Wait]:
         return list(waits(self.load.sent[:order_count], self._arrivals))
 
     def awaited_kinds(self, order_count: int) -> list[str]:
-        """The kinds that still lack a result of the first orders."""
+        """The kinds that lack a result which is due, of the first orders."""
         found = self.waits(order_count)
-        return sorted({wait.kind for wait in found if wait.readable_s == math.inf})
+        return sorted({wait.kind for wait in found if wait.due_s < wait.readable_s == math.inf})
 
     def latest_probes(self, node: int) -> Probes:
         return self.probes[node][-1][1] if self.probes[node] else Probes(False, False, frozenset())
@@ -82,16 +83,19 @@ class Observer:
             log.info("worker %s: %s %s", node, probes, sorted(probes.tasks))
             self.probes[node].append((time.monotonic(), probes))
 
-    def _diagnose(self) -> None:
+    def _diagnose(self, stop: threading.Event) -> None:
         start_s = time.monotonic()
-        findings = ask_doctor(self._deployment.bootstrap)
-        lines = "".join(f"\n    {' | '.join(finding)}" for finding in findings)
-        log.info("doctor took %.0f s%s", time.monotonic() - start_s, lines)
-        self.diagnoses.append(findings)
+        if (findings := ask_doctor(self._deployment.bootstrap, stop)) is not None:
+            lines = "".join(f"\n    {' | '.join(finding)}" for finding in findings)
+            log.info("doctor took %.0f s%s", time.monotonic() - start_s, lines)
+            self.diagnoses.append(findings)
 
     @contextmanager
-    def _repeating(self, step: Callable[[], None], interval_s: float) -> Iterator[None]:
-        stop = threading.Event()
+    def _repeating(
+        self, step: Callable[[], None], interval_s: float, stop: threading.Event | None = None
+    ) -> Iterator[None]:
+        """Take steps in a thread. The end of the block sets `stop`."""
+        stop = stop or threading.Event()
 
         def loop() -> None:
             while not stop.wait(interval_s):

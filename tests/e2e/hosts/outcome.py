@@ -8,8 +8,8 @@ from typing import Final
 
 RESULTS_PROMISE_S, SINK_PROMISE_S = 45, 75
 HEADER: Final = """\
-| fault | results paused | sink paused | after healing | probes | doctor | verdict |
-|---|---|---|---|---|---|---|"""
+| fault | results paused | sink paused | after healing | the producer waited | probes | doctor | verdict |
+|---|---|---|---|---|---|---|---|"""
 
 
 @dataclass
@@ -21,6 +21,8 @@ class Outcome:
     """The longest of each kind of result, among those that fell due before the fault ended."""
     later_pauses_s: dict[str, float] = field(default_factory=dict)
     """The same for those that fell due afterwards."""
+    producer_wait_s: float = 0
+    """The longest wait for an acknowledgement, which is no part of a pause."""
     stalled: list[str] = field(default_factory=list)
     """The kinds that had not resumed at the limit. Their pauses ended only with the fault."""
     probes: list[str] = field(default_factory=list)
@@ -39,6 +41,7 @@ class Outcome:
             _longest(results, self.stalled),
             _longest(sink, self.stalled),
             _longest(self.later_pauses_s, []),
+            f"{self.producer_wait_s:.0f} s",
             "; ".join(self.probes),
             ", ".join(self.doctor),
             "**failed**" if self.problems else "exact",
@@ -52,6 +55,6 @@ def _is_too_long(kind: str, pause_s: float) -> bool:
 
 def _longest(pauses_s: Mapping[str, float], stalled: list[str]) -> str:
     if not pauses_s:
-        return ""
+        return "none was due"
     text = f"{'over ' * any(kind in stalled for kind in pauses_s)}{max(pauses_s.values()):.0f} s"
     return f"**{text}** (!)" if any(_is_too_long(*pause) for pause in pauses_s.items()) else text

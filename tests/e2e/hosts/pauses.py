@@ -52,9 +52,7 @@ class Arrivals:
 
 def waits(sent: Sequence[SentOrder], arrivals: Arrivals) -> Iterator[Wait]:
     """One for each result that these orders must give."""
-    acknowledged = {
-        (one.order.customer, one.order.number): one.acknowledged_s or math.inf for one in sent
-    }
+    acknowledged = {(one.order.customer, one.order.number): one.acknowledged_s for one in sent}
     times = [one.order.at for one in sent]
 
     def window_due_s(number: int) -> float:

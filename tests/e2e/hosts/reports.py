@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
+import threading
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
+from tempfile import TemporaryFile
 from typing import Final, NamedTuple
 
 from tests.e2e.hosts.app import NAME
 from tests.e2e.hosts.deployment import Deployment
+from tests.process import Process
 from tests.waiting import stretched
 
 PROBE_TIMEOUT_S: Final = stretched(5)
-DOCTOR_TIMEOUT_S: Final = stretched(120)
 
 
 class Probes(NamedTuple):
@@ -34,7 +35,7 @@ class Finding(NamedTuple):
 
     check: str
     message: str
-    hint: str = ""
+    hint: str
 
 
 def ask_probes(deployment: Deployment, node: int) -> Probes:
@@ -57,17 +58,17 @@ def _get(address: str, path: str) -> bytes | None:
             return None
 
 
-def ask_doctor(bootstrap: str) -> list[Finding]:
-    """It gets only the app's name. With the code, it would try the database itself."""
+def ask_doctor(bootstrap: str, stop: threading.Event) -> list[Finding] | None:
+    """None if it was stopped. It gets only the app's name: with the code, it tries the database itself."""
     command = [sys.executable, "-m", "flowlog", "doctor", NAME, "-b", bootstrap, "-o", "json"]
-    try:
-        done = subprocess.run(command, capture_output=True, timeout=DOCTOR_TIMEOUT_S)
-    except subprocess.TimeoutExpired:
-        return [Finding("no answer", f"doctor did not end within {DOCTOR_TIMEOUT_S:.0f} s")]
-    if not done.stdout:
-        return [Finding("no answer", done.stderr.decode())]
+    with TemporaryFile() as output, Process(command, stdout=output) as doctor:
+        while doctor.poll() is None:
+            if stop.wait(0.2):
+                return None
+        output.seek(0)
+        rows = json.load(output)
     return [
         Finding(row["check"], row["message"], row["hint"])
-        for row in json.loads(done.stdout)
+        for row in rows
         if row["status"] in ("warning", "failed")
     ]

@@ -98,6 +98,7 @@ class _Scenario:
                 during.append(wait._replace(due_s=healed_s) if harm.stops(wait.kind) else wait)
         self._outcome.pauses_s = longest_pauses(during, now_s=time.monotonic())
         self._outcome.later_pauses_s = longest_pauses(later, now_s=time.monotonic())
+        self._outcome.producer_wait_s = self._observer.load.longest_wait_s()
 
     def _wait_until_healthy(self) -> list[str]:
         def unmet() -> Iterator[str]:
@@ -132,9 +133,12 @@ class _Scenario:
         return [kind for kind in kinds if not (harm and harm.stops(kind))]
 
     def _awaited(self, order_count: int, harm: Harm | None = None) -> Iterator[str]:
-        if len(self._observer.load.sent) < order_count:
+        load = self._observer.load
+        if len(load.sent) < order_count:
             yield "the orders are not sent yet"
-        elif kinds := self._stalled_kinds(order_count, harm):
+        elif not (load.has_delivered(order_count) or (harm and harm.stops_everything)):
+            yield "the cluster has not acknowledged the producer's orders"
+        if kinds := self._stalled_kinds(order_count, harm):
             yield f"these results have not come: {', '.join(kinds)}"
 
     def _probe_problems(self, harm: Harm, before: dict[int, Probes]) -> Iterator[str]:
