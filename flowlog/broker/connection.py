@@ -80,6 +80,8 @@ PEER_CLOSED: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 API_VERSIONS: Final = 18
 WHILE_JOINING: Final = HANDSHAKE | {1, 2}
 """Fetch and ListOffsets: other nodes replicate the metadata and partitions."""
+LOOKUPS: Final = frozenset({3, 10})
+"""Metadata and FindCoordinator, which a client sends to any broker that it is connected to."""
 SHORT_FETCH_BYTES: Final = 512
 """Such a Fetch names few partitions, and does not queue behind long ones."""
 PRODUCE: Final = 0
@@ -353,6 +355,12 @@ class Connection(asyncio.BufferedProtocol):
         """Close now."""
         self._transport.abort()
 
+    def abort_if_producing(self) -> None:
+        """Close now if a write waits here, so that its producer looks for the leader again."""
+        keys = (api.key for (api, *_), _, _ in self._in_progress)
+        if self._group is not None or PRODUCE in keys:
+            self.abort()
+
     # What its `Login` calls.
 
     def lock(self) -> None:
@@ -602,10 +610,15 @@ class Connection(asyncio.BufferedProtocol):
         if is_outdated and not (api.is_for_nodes or api.key in WHILE_JOINING):
             self._transport.abort()  # Clients retry, here or on another broker.
             return True
+        if api.key in LOOKUPS and services.cluster.sends_clients_away:
+            self._loop.call_soon(self.drain)  # After the answer, the client asks another broker.
         if api.key not in FORWARDED or services.cluster.quorum.is_active:
             return False
         if is_only_for_loggers(frame):
             return False
+        if services.cluster.sends_clients_away:
+            self._transport.abort()
+            return True
         self._busy = True
         self._in_progress_bytes = len(frame)
         self._spawn(self._forward, (services.cluster, header, bytes(frame)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import math
 import socket
@@ -14,6 +15,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from flowlog.base.logs import RARELY
+from flowlog.broker.reachability import Reachability
 from flowlog.wire import codec
 from flowlog.wire.framing import API_VERSIONS_KEY, SIZE_BYTES
 from flowlog.wire.primitives import Buffer, ProtocolError
@@ -30,6 +32,12 @@ LOGIN_S: Final = 10.0
 UNREACHABLE_MS: Final = 5_000
 """On Linux, close a connection after this long without a TCP acknowledgement. A request with a
 longer timeout then waits for a slow node, but not for a cut link."""
+PROBE_S: Final = 2
+"""A connection that carries nothing for so long is probed, so that it has something to acknowledge."""
+HEARD_S: Final = 1.0
+"""A connection that has received something so recently works, whatever happens to the others."""
+NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EINVAL)
+"""Linux reports a route of the type blackhole as EINVAL."""
 CORRELATION_ID_MAX: Final = 2**31 - 1
 NO_LINGER: Final = Struct("ii").pack(1, 0)
 
@@ -60,6 +68,8 @@ class Dialer:
     login: SaslLogin | None = None
     certified_hosts: dict[Address, str] = field(default_factory=dict)
     """For this node's local address, the host that its certificate names."""
+    reachability: Reachability | None = None
+    """Shared by all connections of a node. None: each connection stands alone."""
 
     def tls_options(self, address: Address) -> dict[str, Any]:
         if self.tls is None:
@@ -102,6 +112,7 @@ class _Link(asyncio.BufferedProtocol):
         """When the latest follow-up request was sent."""
         self.login_due_s = -math.inf
         """When to log in, or log in again, by the event loop's clock."""
+        self.heard_s = self._loop.time()
 
     async def exchange(
         self, request: bytes, timeout_s: float, follow_up: FollowUp | None = None
@@ -130,11 +141,14 @@ class _Link(asyncio.BufferedProtocol):
         if self._filled - filled_before > SMALL_BYTES:  # On a slow link a retry would fail too.
             self._set_timer(timeout_s, timeout_s)
             return
-        # Discard unsent bytes too. Behind a cut link the request would arrive after its successors.
+        self.give_up(TimeoutError(f"no response in {timeout_s:.3g} s"))
+
+    def give_up(self, error: Exception) -> None:
+        """Hang up, and discard unsent bytes: they could arrive after the request's successors."""
         if (sock := self.transport.get_extra_info("socket")) is not None:
             with suppress(OSError):
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
-        self._fail(TimeoutError)
+        self._fail(error)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -142,6 +156,9 @@ class _Link(asyncio.BufferedProtocol):
         if sock is not None and hasattr(socket, "TCP_USER_TIMEOUT"):
             with suppress(OSError):
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNREACHABLE_MS)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_S)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._fail(exc or EOFError("it closed the connection"))
@@ -151,6 +168,7 @@ class _Link(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._filled += nbytes
+        self.heard_s = self._loop.time()
         buffer, filled = self._buffer, self._filled
         if filled < SIZE_BYTES:
             return
@@ -185,7 +203,7 @@ class _Link(asyncio.BufferedProtocol):
             self._follow_up_s = self._loop.time()
             self.transport.write(request)
 
-    def _fail(self, error: Exception | type[Exception]) -> None:
+    def _fail(self, error: Exception) -> None:
         if self._response is not None and not self._response.done():
             self._response.set_exception(error)
         self.transport.abort()
@@ -194,9 +212,19 @@ class _Link(asyncio.BufferedProtocol):
 class Peer:
     """A connection to another node, opened when it is needed. It sends one request at a time."""
 
-    def __init__(self, address: Address, client_id: str, dialer: Dialer = PLAIN_DIALER) -> None:
+    def __init__(
+        self,
+        address: Address,
+        client_id: str,
+        dialer: Dialer = PLAIN_DIALER,
+        *,
+        may_interrupt: bool = False,
+    ) -> None:
+        """`may_interrupt`: its requests are answered soon, and do no harm if they are sent twice."""
         self.address = address
         self._dialer = dialer
+        self._reachability = dialer.reachability or Reachability()
+        self._may_interrupt = may_interrupt
         self._client_id = client_id.encode()
         self._correlation_id = 0
         self._turn = asyncio.Lock()
@@ -231,10 +259,14 @@ class Peer:
             return await self._exchange(api_key, version, body, timeout_s, follow_up)
         except ConnectionRefusedError as error:
             self.close()
+            self._reachability.note_refusal(self.address)
             raise PeerGoneError(f"nothing is listening on {self.address}") from error
         except (TimeoutError, OSError, EOFError) as error:
             self.close()
             why = str(error) or type(error).__name__
+            if _is_silence(error):
+                caller = self._client_id.decode()
+                self._reachability.note_silence(self.address, caller=caller, why=why)
             raise PeerError(f"{self.address} did not respond: {why}") from error
         except asyncio.CancelledError:
             self.close()  # The response would be mistaken for the next request's.
@@ -258,6 +290,7 @@ class Peer:
     ) -> memoryview:
         if self._link is None or self._link.transport.is_closing():
             self._link = await self._connect(timeout_s)
+            self._reachability.add(self.address, self)
         link, login = self._link, self._dialer.login
         if login is None:
             return await self._send(link, api_key, version, body, timeout_s, follow_up)
@@ -336,17 +369,45 @@ class Peer:
             return frame[body_start:]
 
         def next_frame(frame: memoryview) -> bytes | None:
+            self._reachability.note_answer(self.address)
             request = follow_up(body_of(frame)) if follow_up else None
             return None if request is None else framed(request)
 
         return body_of(await link.exchange(framed(body), timeout_s, next_frame))
 
+    def renew_if_silent(self) -> None:
+        """Another connection to the node has timed out, so this one may be dead too.
+
+        A request that must not be interrupted is left to the probes of TCP.
+        """
+        link, is_free = self._link, self._may_interrupt or not self._turn.locked()
+        if (
+            link
+            and is_free
+            and not link.transport.is_closing()
+            and _now_s() > link.heard_s + HEARD_S
+        ):
+            link.give_up(EOFError("another connection to it has timed out"))
+
     def close(self) -> None:
         """Hang up; the next call connects again."""
+        self._reachability.remove(self.address, self)
         if self._link is not None:
             with suppress(OSError, RuntimeError):
                 self._link.transport.abort()
         self._link = None
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def _is_silence(error: Exception) -> bool:
+    """Whether nothing came back. A node that hangs up, or refuses TLS or a login, was reached."""
+    if isinstance(error, ssl.SSLError):
+        return False
+    is_lost = isinstance(error, OSError) and error.errno in NO_ROUTE
+    return is_lost or isinstance(error, TimeoutError | socket.gaierror)
 
 
 async def is_gone(address: Address) -> bool:
@@ -368,7 +429,11 @@ class Peers:
     Each purpose has its own, so that none waits for another.
     """
 
-    def __init__(self, client_id: str, dialer: Dialer = PLAIN_DIALER) -> None:
+    def __init__(
+        self, client_id: str, dialer: Dialer = PLAIN_DIALER, *, may_interrupt: bool = False
+    ) -> None:
+        """See `Peer` for `may_interrupt`."""
+        self._may_interrupt = may_interrupt
         self._client_id = client_id
         self._dialer = dialer
         self._peers: dict[Address, Peer] = {}
@@ -377,7 +442,9 @@ class Peers:
         """The connection to an address."""
         peer = self._peers.get(address)
         if peer is None:
-            peer = self._peers[address] = Peer(address, self._client_id, self._dialer)
+            peer = self._peers[address] = Peer(
+                address, self._client_id, self._dialer, may_interrupt=self._may_interrupt
+            )
         return peer
 
     def close(self) -> None:

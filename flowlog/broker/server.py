@@ -217,7 +217,18 @@ class BrokerServer:
         if self.config.boolean("log.cleaner.enable"):
             self._tasks.start_soon(retrying, LogCleaner(node, self._clock).run)
         if self._cluster is not None:
+            self._tasks.start_soon(_run_forever, self._cluster.watch_lease, self._on_lease)
             await self._cluster.wait_serving()
+
+    def _on_lease(self, is_cut_off: bool) -> None:
+        """Shards that were loaded during a cut were not served, so they are dropped at its end."""
+        assert self._coordinators is not None
+        self._coordinators.suspend()
+        if is_cut_off:
+            for connection in tuple(self._connections):
+                connection.abort_if_producing()
+        elif not self._stopping:
+            self._tasks.start_soon(self._coordinators.load_all)
 
     def _serve_all(self, node: Node, topics: TopicAdmin) -> None:
         """Set up the coordinators and services that client requests need."""

@@ -30,11 +30,23 @@ class ActiveController:
     request.
     """
 
-    def __init__(self, quorum: Quorum, purpose: str, *, resend_s: float = RESEND_S) -> None:
-        """`resend_s`: how long to wait for a response while the controller stays the same."""
+    def __init__(
+        self,
+        quorum: Quorum,
+        purpose: str,
+        *,
+        resend_s: float = RESEND_S,
+        may_interrupt: bool = False,
+    ) -> None:
+        """`resend_s`: how long to wait for a response while the controller stays the same.
+
+        See `Peer` for `may_interrupt`.
+        """
         self._quorum = quorum
         self._resend_s = resend_s
-        self._peers = Peers(f"broker-{quorum.node_id}-{purpose}", quorum.dialer)
+        self._peers = Peers(
+            f"broker-{quorum.node_id}-{purpose}", quorum.dialer, may_interrupt=may_interrupt
+        )
 
     def close(self) -> None:
         self._peers.close()
@@ -68,4 +80,6 @@ class ActiveController:
                         return response
             await self._quorum.wait_changed(min(left_s, RETRY_S))
             await anyio.sleep(0.01)
-        raise KafkaError(ErrorCode.request_timed_out, "no controller is active")
+        leader = self._quorum.address_to_call
+        why = f"the controller at {leader} does not answer" if leader else "no controller is active"
+        raise KafkaError(ErrorCode.request_timed_out, why)

@@ -9,7 +9,9 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Any, Final
 from uuid import UUID
 
@@ -21,7 +23,7 @@ from flowlog.base.clock import Clock
 from flowlog.broker.background_tasks import retrying
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.tiering_keys import SYSTEM_ENABLE
-from flowlog.broker.controller.brokers import COPIED_EPOCH, BrokerSessions, fence
+from flowlog.broker.controller.brokers import COPIED_EPOCH, PREDECESSOR_SHARE, BrokerSessions, fence
 from flowlog.broker.controller.image import (
     METADATA_VERSION,
     MetadataImage,
@@ -59,6 +61,7 @@ from .controller import ClusterController
 from .isr_keeper import IsrKeeper
 from .leader_check import confirm_leadership
 from .leader_search import LeaderSearch
+from .lease import Lease
 from .membership import Membership
 from .principals import encode_host, encode_principal
 from .voter_changes import VoterChanges
@@ -93,7 +96,8 @@ class Cluster:
         initial_users: Sequence[UserScramCredentialRecord],
     ) -> None:
         """`dialer` is for the inter-broker listener."""
-        self.dialer = dialer
+        self.dialer = dialer = replace(dialer, reachability=quorum.reachability)
+        quorum.reachability.node_at = self.node_at
         self.local_address: Address | None = None
         """Where this broker reaches its own inter-broker listener, once it listens."""
         self._initial_users = initial_users
@@ -103,7 +107,9 @@ class Cluster:
         self._has_served = False
         self._led_epoch = -1
         """The last epoch in which this node, as the controller, began the brokers' sessions."""
-        self.sessions = BrokerSessions(config.integer("broker.session.timeout.ms"))
+        self._session_ms = config.integer("broker.session.timeout.ms")
+        self.sessions = BrokerSessions(self._session_ms)
+        self.lease = Lease(clock, self._session_ms)
         self.leader_throttle = Throttle("leader", controller.image, config, clock)
         self._clock = clock
         self._partitions = partitions
@@ -114,7 +120,7 @@ class Cluster:
         self._min_isr = str(config.integer(MIN_ISR))
         # A slow CreateTopics that is sent again would find that its topic already exists.
         self._forwarding = ActiveController(quorum, "forwarding", resend_s=TIMEOUT_S)
-        self._heartbeats = ActiveController(quorum, "heartbeat")
+        self._heartbeats = ActiveController(quorum, "heartbeat", may_interrupt=True)
         self._proposals = ActiveController(quorum, "alter-partition")
         self._leader_checks = ActiveController(quorum, "leader-check")
         previous_epoch = partitions.directories.previous_broker_epoch
@@ -122,6 +128,8 @@ class Cluster:
             quorum.node_id,
             quorum.cluster_id,
             self._heartbeats,
+            clock=clock,
+            on_heartbeat=self._extend_lease,
             rack=config.string("broker.rack") or None,
             features=supported_features(has_store=config.boolean(SYSTEM_ENABLE)),
             directories=directories,
@@ -156,7 +164,7 @@ class Cluster:
             group_commit=group_commit,
             broker_epoch=lambda: self.membership.epoch,
             lag_max_ms=config.integer("replica.lag.time.max.ms"),
-            silence_max_ms=config.integer("broker.session.timeout.ms"),
+            silence_max_ms=self._session_ms,
         )
 
     async def leave(self) -> None:
@@ -181,6 +189,24 @@ class Cluster:
         """
         return not self._has_served or self.quorum.is_left_behind
 
+    @property
+    def sends_clients_away(self) -> bool:
+        """Whether this broker is cut off, and the others may have gone on without it.
+
+        While most voters are stopped, nothing has moved, and clients have nowhere else to go.
+        """
+        return self.lease.is_cut_off and not self.quorum.is_majority_stopped
+
+    def check_may_lead(self) -> None:
+        """Raise KafkaError NOT_LEADER_OR_FOLLOWER if clients should look for another leader."""
+        if self.sends_clients_away:
+            raise KafkaError(ErrorCode.not_leader_or_follower)
+
+    def check_knows_ends(self) -> None:
+        """As `check_may_lead`, but as soon as another leader may have more records."""
+        if self.lease.is_in_doubt and not self.quorum.is_majority_stopped:
+            raise KafkaError(ErrorCode.not_leader_or_follower)
+
     def check_id(self, cluster_id: str | None) -> None:
         """Refuse nodes of another cluster. Raises KafkaError INCONSISTENT_CLUSTER_ID."""
         if cluster_id not in (None, self.quorum.cluster_id):
@@ -194,6 +220,12 @@ class Cluster:
         names = self._listener_names
         endpoint = broker and broker.endpoint(names[0], or_only=len(names) == 1)
         return Address(endpoint.host, endpoint.port) if endpoint else None
+
+    def node_at(self, address: tuple[str, int]) -> int | None:
+        """The voter or broker that this one reaches at an address."""
+        brokers = ((node, self.address_of(node)) for node in self.controller.image.brokers)
+        known = (*self.quorum.addresses.items(), *brokers)
+        return next((node for node, at in known if at == address), None)
 
     async def run(self) -> None:
         """Be part of the cluster until cancelled."""
@@ -281,6 +313,39 @@ class Cluster:
         await self.controller.change(decide)
 
     # As one of the brokers
+
+    def _extend_lease(self, sent_ms: int) -> None:
+        """A controller answers its own heartbeats, so its lease also depends on the voters."""
+        quorum = self.quorum
+        until_ms: float = sent_ms + self._session_ms
+        if quorum.machine.is_alone:
+            until_ms = inf  # No change is made without this node.
+        elif quorum.is_active:
+            until_ms = min(
+                until_ms, quorum.unopposed_until_ms + PREDECESSOR_SHARE * self._session_ms
+            )
+        self.lease.extend(until_ms)
+
+    async def watch_lease(self, on_change: Callable[[bool], None]) -> None:
+        """Until cancelled, call `on_change` with True when this broker is cut off, and False after."""
+        is_cut_off = False
+        while True:
+            await anyio.sleep(POLL_INTERVAL_S)
+            if self.lease.is_cut_off and not is_cut_off:
+                is_cut_off = True
+                logger.warning(
+                    "cluster.cut-off: broker %d has lost contact with the controller, and"
+                    " coordinates no groups or transactions until it is back",
+                    self.quorum.node_id,
+                )
+                on_change(True)
+            self.lease.check(self.quorum.applied_as_of_ms)
+            if is_cut_off and not self.lease.is_cut_off:
+                is_cut_off = False
+                logger.info(
+                    "broker %d is in contact with the controller again", self.quorum.node_id
+                )
+                on_change(False)
 
     async def _renew_stamp(self) -> None:
         """Renew the folder's stamp. A copy stays one, also after a restart, until it has caught up."""

@@ -15,6 +15,7 @@ from uuid import UUID, uuid4
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.base.clock import Clock
 from flowlog.base.logs import RARELY
 from flowlog.broker.controller.records import BrokerEndpoint, FeatureRange
 from flowlog.errors import KafkaError
@@ -47,6 +48,8 @@ class Membership:
         cluster_id: str,
         controller: ActiveController,
         *,
+        clock: Clock,
+        on_heartbeat: Callable[[int], None],
         rack: str | None,
         features: Sequence[FeatureRange],
         directories: tuple[UUID, ...],
@@ -54,7 +57,10 @@ class Membership:
         wants_fence: Callable[[], bool],
         previous_epoch: int = -1,
     ) -> None:
-        """`applied_offset` returns how far this broker has applied the metadata (exclusive)."""
+        """`applied_offset` returns how far this broker has applied the metadata (exclusive).
+
+        `on_heartbeat` is told when each heartbeat that the controller has accepted was sent.
+        """
         self.epoch = -1
         """The broker epoch; -1 until this broker is registered."""
         self.is_fenced = True
@@ -63,6 +69,8 @@ class Membership:
         self.endpoints: Sequence[BrokerEndpoint] = ()
         """Where clients and other brokers reach this one; to be set before `run`."""
         self._controller = controller
+        self._clock = clock
+        self._on_heartbeat = on_heartbeat
         self._rack = rack
         self._features = features
         self._directories = directories
@@ -81,6 +89,7 @@ class Membership:
     async def run(self) -> None:
         """Register, and send heartbeats until cancelled."""
         while True:
+            due_s = anyio.current_time() + HEARTBEAT_S
             try:
                 if self.epoch < 0:
                     await self._register()
@@ -90,7 +99,7 @@ class Membership:
                 await anyio.sleep(RETRY_S)
                 continue
             is_eager = self.is_fenced and not self._wants_fence()
-            await anyio.sleep(CATCH_UP_S if is_eager else HEARTBEAT_S)
+            await anyio.sleep(CATCH_UP_S if is_eager else max(0, due_s - anyio.current_time()))
 
     async def leave(self) -> None:
         """Controlled shutdown: wait up to 30 s for other brokers to take over leadership."""
@@ -146,6 +155,7 @@ class Membership:
             want_fence=self._wants_fence(),
             want_shut_down=self._is_stopping,
         )
+        sent_ms = self._clock.monotonic_ms()
         response = await self._controller.call(
             HEARTBEAT,
             HEARTBEAT_VERSION,
@@ -158,6 +168,7 @@ class Membership:
             self.incarnation_id = uuid4()
         if error is not ErrorCode.none:
             raise KafkaError(error)
+        self._on_heartbeat(sent_ms)
         if self.is_fenced != response.is_fenced:
             self.is_fenced = response.is_fenced
             changed, self._changed = self._changed, anyio.Event()

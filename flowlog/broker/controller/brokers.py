@@ -28,6 +28,8 @@ from .records import (
 from .tiered_topics import HAS_STORE, check_needs_no_store
 
 SESSION_MS: Final = 9_000
+PREDECESSOR_SHARE: Final = 0.4
+"""The part of a session that a new controller gives the previous one."""
 RESERVED_DIRECTORIES: Final = 100
 """Directory ids below this are reserved; see `image.UNASSIGNED_DIRECTORY`."""
 SHUTTING_DOWN: Final = 1
@@ -86,7 +88,7 @@ class BrokerSessions:
         """
         self._last_contact_ms = {broker.node_id: now_ms for broker in image.live_brokers()}
         if predecessor in self._last_contact_ms:
-            self._last_contact_ms[predecessor] -= 0.6 * self._session_ms
+            self._last_contact_ms[predecessor] -= (1 - PREDECESSOR_SHARE) * self._session_ms
 
     def touch(self, node_id: int, now_ms: float) -> None:
         self._last_contact_ms[node_id] = now_ms

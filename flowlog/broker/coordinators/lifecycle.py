@@ -99,6 +99,10 @@ class Coordinators:
             OFFSETS_TOPIC: self.groups,
             TRANSACTIONS_TOPIC: self.transactions,
         }
+        if cluster is not None:
+            for coordinator in self._by_topic.values():
+                coordinator.depend_on(cluster.lease)
+            self.shares.check_may_lead = cluster.check_may_lead
 
     async def run(self) -> None:
         """Serve timers and commits until cancelled."""
@@ -109,9 +113,14 @@ class Coordinators:
 
     async def load_all(self) -> None:
         """Load all existing partitions of the coordinator topics."""
-        for topic, coordinator in self._by_topic.items():
+        for topic in self._by_topic:
             for index in tuple(self._partitions.of_topic(topic)):
-                await coordinator.load(index)
+                await self.follow(topic, index)  # It may have moved during the loads before it.
+
+    def suspend(self) -> None:
+        """Drop all state, and fail the parked requests, until `load_all` is called."""
+        for coordinator in self._by_topic.values():
+            coordinator.suspend()
 
     async def load_after_loss(self) -> None:
         """Load, then reconcile state with logs that lost records. Call before serving clients."""

@@ -226,6 +226,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
 
         def read() -> Answer[FetchedOffsets]:
             shard = self._shard(group_id)
+            self._shards.check_current()
             found = offset_requests.fetch(shard.machine, group_id, wanted, member_id, member_epoch)
             return shard.read(found)
 
@@ -298,11 +299,10 @@ class GroupCoordinator(Coordinator[GroupShard]):
         """Every group of this broker.
 
         Raises:
-            KafkaError: COORDINATOR_LOAD_IN_PROGRESS while any of them is being loaded.
+            KafkaError: any of them is being loaded, or this broker is cut off.
         """
         rows: list[GroupListing] = []
-        for shard in self._shards:
-            shard.check_active()
+        for shard in self._shards.all_active():
             rows += (group.listing() for group in shard.machine.groups.values())
         return rows
 

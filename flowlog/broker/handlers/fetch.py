@@ -323,6 +323,8 @@ def _read_partitions(
 def _find(topic: FetchTopic, index: int, context: RequestContext) -> Partition:
     if context.services.authorizer is not None:  # At each read: the ACLs may have changed.
         context.rights.require_read(topic.name, topic.topic_id)
+    if context.services.cluster is not None:
+        context.services.cluster.check_may_lead()
     partitions = context.services.partitions
     try:
         if topic.name is None:

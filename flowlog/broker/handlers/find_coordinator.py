@@ -125,6 +125,7 @@ def _find(
     if topic is not None:
         leader = topic.partitions[partition_for(key, len(topic.partitions))].leader
         address = context.address_of(leader)
-        if address is not None:
+        is_refused_here = leader == services.node_id and services.cluster.lease.is_cut_off
+        if address is not None and not is_refused_here:
             return ErrorCode.none, (leader, *address)
     return ErrorCode.coordinator_not_available, NO_NODE

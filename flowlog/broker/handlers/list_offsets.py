@@ -113,6 +113,8 @@ async def _answer(row: Any, topic: str, query: Any, request: Any, context: Reque
     try:
         if query.timestamp < 0 and context.version < SPECIAL_SINCE.get(query.timestamp, NEVER):
             raise KafkaError(ErrorCode.unsupported_version)
+        if context.services.cluster is not None and request.replica_id < 0:
+            context.services.cluster.check_knows_ends()
         partition = context.services.partitions.find(topic, query.partition_index)
         partition.check_leader_epoch(query.current_leader_epoch)
         if (

@@ -4,6 +4,7 @@ Versions 0-13. Null topics (an empty list in v0) asks for all, an empty list for
 client forbid automatic creation, v7 adds leader epochs, v10 topic ids, v12 asks by id alone,
 v13 a top-level error. After auto-creation, the response waits until the topic has leaders.
 v8 and later list the authorized operations when asked: all of them here, which authorization narrows.
+A broker that is cut off leaves itself out, as a fenced one does, and calls no topic unknown.
 Source: MetadataRequest.json in apache/kafka.
 """
 
@@ -76,7 +77,9 @@ def topics_to_create(request: Any, context: RequestContext) -> list[str]:
     """The requested topics that do not exist and may be auto-created."""
     if not (request.topics and request.allow_auto_topic_creation):  # Always true before v4.
         return []
-    if not context.services.config.boolean("auto.create.topics.enable"):
+    if context.sends_clients_away or not context.services.config.boolean(
+        "auto.create.topics.enable"
+    ):
         return []
     known = context.services.metadata.topics
     names = dict.fromkeys(topic.name for topic in request.topics if topic.topic_id is None)
@@ -112,12 +115,13 @@ def _topics(request: Any, context: RequestContext, refused: dict[str, ErrorCode]
     image = context.services.metadata
     requested = request.topics
     operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else NOT_REQUESTED
+    is_cut_off = context.sends_clients_away
     unreachable = {
         broker.node_id for broker in image.live_brokers() if not context.address_of(broker.node_id)
     }
-    row_of = partial(
-        _topic_row, operations=operations, unreachable=unreachable, version=context.version
-    )
+    names_listener = context.version >= LISTENER_NOT_FOUND_SINCE and not is_cut_off
+    why = ErrorCode.listener_not_found if names_listener else ErrorCode.leader_not_available
+    row_of = partial(_topic_row, operations=operations, unreachable=unreachable, why=why)
     if requested is None or (context.version == 0 and not requested):
         return [row_of(topic) for topic in image.topics.values()]
     rows = []
@@ -133,7 +137,7 @@ def _topics(request: Any, context: RequestContext, refused: dict[str, ErrorCode]
             row_of(topic)
             if topic is not None
             else messages.metadata.MetadataResponseTopic(
-                error_code=error,
+                error_code=ErrorCode.leader_not_available if is_cut_off else error,
                 name=wanted.name,
                 topic_id=wanted.topic_id,
                 topic_authorized_operations=NOT_REQUESTED if wanted.topic_id else operations,
@@ -150,8 +154,8 @@ def _unknown(name: str) -> ErrorCode:
     return ErrorCode.unknown_topic_or_partition
 
 
-def _topic_row(topic: TopicImage, *, operations: int, unreachable: set[int], version: int) -> Any:
-    """`unreachable`: the brokers that lack the client's listener."""
+def _topic_row(topic: TopicImage, *, operations: int, unreachable: set[int], why: ErrorCode) -> Any:
+    """`unreachable`: the brokers that the client is not told of. Their partitions get `why`."""
     m = messages.metadata
     rows = tuple(
         m.MetadataResponsePartition(
@@ -168,9 +172,7 @@ def _topic_row(topic: TopicImage, *, operations: int, unreachable: set[int], ver
     )
     for row in rows if unreachable else ():
         if row.leader_id in unreachable:
-            is_known = version >= LISTENER_NOT_FOUND_SINCE
-            error = ErrorCode.listener_not_found if is_known else ErrorCode.leader_not_available
-            row.leader_id, row.error_code = NO_LEADER, error
+            row.leader_id, row.error_code = NO_LEADER, why
     return m.MetadataResponseTopic(
         name=topic.name,
         topic_id=topic.topic_id,

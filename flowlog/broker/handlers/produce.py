@@ -362,6 +362,8 @@ def find_partition(
     services: Services, topic: str | None, topic_id: UUID | None, index: int
 ) -> Partition:
     """The partition, if this broker leads it and clients may write to it. Raises KafkaError."""
+    if services.cluster is not None:
+        services.cluster.check_may_lead()
     if topic is None:
         partition = services.partitions.find_by_id(topic_id, index)
     else:

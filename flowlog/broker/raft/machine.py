@@ -534,17 +534,15 @@ class RaftMachine:
 
     def _resign_deadline_ms(self) -> float:
         """When this leader must resign, unless a majority fetches before then."""
+        return max(self._since_ms, self.majority_fetched_ms()) + self._timeouts.check_quorum_ms
+
+    def majority_fetched_ms(self) -> float:
+        """Leader only: a majority has fetched since then; infinity if this node is one by itself."""
         contacts_ms = sorted(
-            (
-                max(self._since_ms, self._progress_of(key).fetched_ms)
-                for key in self._other_voters()
-            ),
-            reverse=True,
+            (self._progress_of(key).fetched_ms for key in self._other_voters()), reverse=True
         )
         needed = self._majority - (1 if self.is_voter else 0)
-        if needed == 0:
-            return float("inf")
-        return contacts_ms[needed - 1] + self._timeouts.check_quorum_ms
+        return contacts_ms[needed - 1] if needed else float("inf")
 
     def _progress_of(self, key: Key) -> Progress:
         return self.progress.setdefault(key, Progress())

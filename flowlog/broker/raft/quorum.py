@@ -54,6 +54,7 @@ from flowlog.broker.peers import (
     PeerGoneError,
     Peers,
 )
+from flowlog.broker.reachability import Reachability
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import AppendOrigin, PartitionLog
 from flowlog.errors import FlowlogError, KafkaError, StorageError
@@ -75,6 +76,7 @@ from .machine import (
     Position,
     RaftMachine,
     State,
+    Timeouts,
     Vote,
 )
 from .quorum_state import StateFile
@@ -192,7 +194,8 @@ class Quorum:
         `dialer` and `listener_name` are for the listener by which this node reaches the voters.
         """
         self.node_id = node_id = me.node_id
-        self.dialer = dialer
+        self.reachability = Reachability()
+        self.dialer = dialer = replace(dialer, reachability=self.reachability)
         self.listener_name = listener_name
         self.endpoints: tuple[VoterEndpoint, ...] = ()
         """Where this node is reached, once it listens."""
@@ -248,6 +251,9 @@ class Quorum:
 
         Not adopted yet, because the records that came with it are being flushed.
         """
+        self._applied_as_of_ms = NEVER
+        self._awaited: tuple[int, float] | None = None
+        """A leader's high watermark that is not applied yet, and when this node asked for it."""
         self._calls: dict[anyio.CancelScope, Address] = {}
         self.former_leader_id = NO_NODE
         """The last leader that was another node."""
@@ -288,6 +294,27 @@ class Quorum:
         """Whether this follower is still flushing what the others committed long ago."""
         is_behind = self.log.recovery_point < min(self._commit_offset, self.log.log_end_offset)
         return is_behind and self._now_ms() > self._commit_ms + LEFT_BEHIND_MS
+
+    @property
+    def applied_as_of_ms(self) -> float:
+        """The image has all that was committed before this monotonic time."""
+        if self.is_active:  # A fetch also counts while it waits here.
+            return self.machine.majority_fetched_ms() - FETCH_WAIT_MS
+        if self._awaited is not None and self._awaited[0] <= self.applied:
+            self._applied_as_of_ms, self._awaited = self._awaited[1], None
+        return self._applied_as_of_ms
+
+    @property
+    def unopposed_until_ms(self) -> float:
+        """If this node leads, the others elect no successor before this monotonic time."""
+        return self.applied_as_of_ms + Timeouts().fetch_ms
+
+    @property
+    def is_majority_stopped(self) -> bool:
+        """Whether so many voters refuse connections that the rest can elect no leader."""
+        failures, addresses = self.reachability.failures(), self.addresses
+        refusing = [at for at in addresses.values() if at in failures and failures[at].is_refused]
+        return 2 * len(refusing) >= len(addresses)
 
     @property
     def is_running(self) -> bool:
@@ -635,6 +662,7 @@ class Quorum:
         log, epoch, position = self.log, self.machine.epoch, self._end.end()
         me = Key(self.node_id, self._directory_id)
         request = fetch_request(self.cluster_id, me, epoch, position, self.machine.high_watermark)
+        asked_ms = self._now_ms()
         response = await self.call_leader(peer, FETCH, FETCH_VERSION, request, timeout_s=REQUEST_S)
         await self._check_cluster(peer, request, response.error_code)
         if response.error_code or not response.responses:
@@ -648,6 +676,8 @@ class Quorum:
         self._settle()
         if is_good and self._commit_offset <= log.recovery_point:
             self._commit_offset, self._commit_ms = row.high_watermark, self._now_ms()
+        if is_good and row.high_watermark >= 0 and self._awaited is None:
+            self._awaited = row.high_watermark, asked_ms
         if not is_good or log.log_end_offset != position.offset:
             return answer.error is ErrorCode.none
         if row.snapshot_id.end_offset >= 0:

@@ -127,7 +127,7 @@ class ReplicaFetcher:
         self._group_commit = group_commit
         self._clock = clock
         self._throttle = throttle
-        self._peers = Peers(f"broker-{node_id}-fetcher-0", dialer)
+        self._peers = Peers(f"broker-{node_id}-fetcher-0", dialer, may_interrupt=True)
         self._running: set[int] = set()
         self._epochs: dict[tuple[UUID, int], int] = {}
         """The leader epochs that `follow` saw last."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 import anyio
 from anyio.abc import TaskGroup
@@ -31,6 +31,20 @@ FAILED_TIMER_PAUSE_S: Final = 1.0
 PAUSED_MS: Final = 200
 """A timer this late indicates that the whole process was paused."""
 READ_FIRST_S: Final = 0.2
+
+
+class Lease(Protocol):
+    """The interface that tells whether other brokers may have taken over this one's partitions."""
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """They may have, but the controller may also be in an election."""
+        ...
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Clients are to look for them. All shards are loaded anew before this ends."""
+        ...
 
 
 class DeadlineTimer:
@@ -79,11 +93,15 @@ class Shards(Generic[M]):
         new_machine: Callable[[], M],
         open_log: Callable[[int], CommitLog],
     ) -> None:
+        self.lease: Lease | None = None
+        """None on a standalone broker."""
         self._topic = topic
         self._clock = clock
         self._new_machine = new_machine
         self._open_log = open_log
         self._shards: dict[int, ShardRuntime[M]] = {}
+        self._awaited: set[int] = set()
+        """Partitions that `suspend` has closed, and that are still led here."""
         self._tasks: TaskGroup | None = None
         self._not_started: list[Callable[[], Coroutine[Any, Any, None]]] = []
         self._timer = DeadlineTimer(clock, self._next_deadline_ms)
@@ -93,6 +111,7 @@ class Shards(Generic[M]):
 
         A log that cannot be read leaves the partition unserved, with one line in our log.
         """
+        self._awaited.discard(partition)
         present = self._shards.get(partition)
         if present is not None and present.state is not ShardState.CLOSED:
             return
@@ -119,13 +138,20 @@ class Shards(Generic[M]):
 
     def unload(self, partition: int) -> None:
         """Stop serving a partition; parked requests fail with NOT_COORDINATOR."""
+        self._awaited.discard(partition)
         shard = self._shards.pop(partition, None)
         if shard is not None:
             shard.close()
 
     def unload_all(self) -> None:
-        for partition in tuple(self._shards):
+        for partition in (*self._shards, *self._awaited):
             self.unload(partition)
+
+    def suspend(self) -> None:
+        """Unload all shards, which `load` is going to bring back."""
+        partitions = {*self._shards, *self._awaited}
+        self.unload_all()
+        self._awaited = partitions
 
     def get(self, partition: int) -> ShardRuntime[M]:
         """The shard that serves a partition.
@@ -134,10 +160,37 @@ class Shards(Generic[M]):
             KafkaError: NOT_COORDINATOR or COORDINATOR_LOAD_IN_PROGRESS.
         """
         shard = self._shards.get(partition)
-        if shard is None:
+        if shard is None or self._is_cut_off:
             raise KafkaError(ErrorCode.not_coordinator)
         shard.check_active()
         return shard
+
+    def all_active(self) -> list[ShardRuntime[M]]:
+        """Every shard, for a listing that must not be short.
+
+        Raises:
+            KafkaError: COORDINATOR_NOT_AVAILABLE or COORDINATOR_LOAD_IN_PROGRESS.
+        """
+        if self._is_cut_off:
+            raise KafkaError(ErrorCode.coordinator_not_available)
+        if self._awaited:
+            raise KafkaError(ErrorCode.coordinator_load_in_progress)
+        shards = list(self)
+        for shard in shards:
+            shard.check_active()
+        return shards
+
+    def check_current(self) -> None:
+        """Raise KafkaError COORDINATOR_LOAD_IN_PROGRESS if another broker may have newer state.
+
+        A write needs no such check, because the followers do not take it from a deposed leader.
+        """
+        if self.lease is not None and self.lease.is_in_doubt:
+            raise KafkaError(ErrorCode.coordinator_load_in_progress)
+
+    @property
+    def _is_cut_off(self) -> bool:
+        return self.lease is not None and self.lease.is_cut_off
 
     async def wait_loaded(self, partition: int) -> None:
         """Return once the partition is served, or not being loaded; `get` tells which."""
@@ -228,6 +281,14 @@ class Coordinator(Generic[M]):
     def unload(self, partition: int) -> None:
         """Give up a partition: its parked requests fail with NOT_COORDINATOR."""
         self._shards.unload(partition)
+
+    def depend_on(self, lease: Lease) -> None:
+        """Serve only as far as the lease allows."""
+        self._shards.lease = lease
+
+    def suspend(self) -> None:
+        """Give up all partitions until they are loaded again, which gives members new sessions."""
+        self._shards.suspend()
 
     def shutdown(self) -> None:
         """Give up all partitions, so that no connection is kept open by a parked request."""

@@ -10,7 +10,7 @@ leadership moves. The next fetch loads it again.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 from uuid import UUID
 
@@ -114,6 +114,8 @@ class SharePartitions:
         self._deadlines: DeadlineQueue[SharePartitionKey] = DeadlineQueue()
         self._timer = DeadlineTimer(clock, self._deadlines.next_deadline_ms)
         self._tasks: TaskGroup | None = None
+        self.check_may_lead: Callable[[], None] = lambda: None
+        """Raises KafkaError if clients should look for another leader."""
 
     # Share partitions.
 
@@ -124,6 +126,7 @@ class SharePartitions:
             KafkaError: UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, KAFKA_STORAGE_ERROR: the
                 partition is not here.
         """
+        self.check_may_lead()
         partition = self._partitions.find_by_id(key.topic_id, key.partition)
         live = self._live.get(key)
         if live is None:

@@ -223,12 +223,11 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         """The transactions of this broker that match the filters.
 
         Raises:
-            KafkaError: COORDINATOR_LOAD_IN_PROGRESS while any of them is being loaded.
+            KafkaError: any of them is being loaded, or this broker is cut off.
         """
         now_ms = self._clock.now_ms()
         found: list[TransactionView] = []
-        for shard in self._shards:
-            shard.check_active()
+        for shard in self._shards.all_active():
             views = (TransactionView(*item) for item in shard.machine.transactions.items())
             found += (view for view in views if filters.accepts(view, now_ms))
         return found

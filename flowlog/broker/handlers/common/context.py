@@ -261,10 +261,15 @@ class RequestContext:
         listener = self.listener
         return listener if listener.is_for_clients else self.services.config.client_listeners[0]
 
+    @property
+    def sends_clients_away(self) -> bool:
+        """Whether this broker is cut off from a cluster that may have gone on without it."""
+        return self.services.cluster is not None and self.services.cluster.sends_clients_away
+
     def address_of(self, node_id: int) -> tuple[str, int] | None:
         """A broker's host and port for clients; None if it is unknown, fenced or not there."""
         if node_id == self.services.node_id:
-            return self.broker_address()
+            return None if self.sends_clients_away else self.broker_address()
         broker = self.services.metadata.brokers.get(node_id)
         return None if broker is None or broker.is_fenced else self.registered_address(broker)
 
