@@ -164,7 +164,8 @@ class BrokerServer:
 
     @property
     def has_current_metadata(self) -> bool:
-        return self._cluster is None or not self._cluster.is_outdated
+        cluster = self._cluster
+        return cluster is None or not (cluster.is_outdated or cluster.sends_clients_away)
 
     def locks_out(self, *, subject: str, user: str, host: str) -> bool:
         authorizer = self._services.authorizer

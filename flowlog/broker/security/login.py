@@ -17,7 +17,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.errors import KafkaError
 from flowlog.security.scram import SCRAMS
 
-from .mechanisms import Exchange, RefusedError, Step
+from .mechanisms import CredentialChangedError, Exchange, RefusedError, Step, WrongPasswordError
 from .policy import LoginPolicy
 from .tls_transport import TlsTransport
 
@@ -156,9 +156,14 @@ class Login:
                 raise RefusedError(f"the connection of {self._user!r} cannot change its user")
         except RefusedError as error:
             reason = f"{self._mechanism}: {error}"
-            if self._mechanism in SCRAMS and not self.policy.users.has_current_metadata:
+            is_outdated = self._mechanism in SCRAMS and not self.policy.users.has_current_metadata
+            if is_outdated:
+                reason = f"{self._mechanism}: this node has not loaded the current users yet"
+                if isinstance(error, WrongPasswordError):
+                    reason += f", and the credential that it has for {error.user!r} does not fit"
+            if is_outdated or isinstance(error, CredentialChangedError):
                 # Clients give up after a refusal, but connect again after a disconnect.
-                reason += ", as far as this node knows: its metadata is not up to date"
+                reason += ". The connection is closed, so that the client tries again"
                 self._connection.abort()
             raise await self._fail(ErrorCode.sasl_authentication_failed, reason) from None
         if step.user is None or self._is_closed:

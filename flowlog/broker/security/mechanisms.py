@@ -37,6 +37,21 @@ class RefusedError(Exception):
     """
 
 
+class WrongPasswordError(RefusedError):
+    """The error raised when the password of a known user does not fit."""
+
+    def __init__(self, user: str) -> None:
+        super().__init__(f"wrong password for {user!r}")
+        self.user = user
+
+
+class CredentialChangedError(RefusedError):
+    """The error raised when a user's credential was loaded or changed in the middle of a login.
+
+    That says nothing about the password, so the client is to try again.
+    """
+
+
 class Exchange(Protocol):
     """The interface for the server side of one SASL login attempt."""
 
@@ -59,7 +74,7 @@ class PlainExchange:
         expected = self._passwords.get(user, "")
         digests = (hashlib.sha256(secret.encode()).digest() for secret in (password, expected))
         if not hmac.compare_digest(*digests) or not expected:
-            raise RefusedError(_wrong(user, is_known=bool(expected)))
+            raise _wrong(user, is_known=bool(expected))
         if acts_as not in ("", user):
             raise RefusedError(f"{user!r} asks to act as another user")
         return Step(b"", user)
@@ -119,6 +134,7 @@ class ScramExchange:
         self._users = users
         self._server = ScramMechanism(users.scram.name).make_server(self._look_up)
         self._credential: Credential | None = None
+        self._is_invented = False
 
     async def step(self, message: bytes) -> Step:
         try:
@@ -127,12 +143,21 @@ class ScramExchange:
         except (ScramException, ValueError):
             if self._credential is None:
                 raise RefusedError("a malformed message") from None
+            self._check_unchanged(self._credential)
             user = self._credential.name
-            raise RefusedError(_wrong(user, is_known=bool(self._users.find(user)))) from None
+            raise _wrong(user, is_known=not self._is_invented) from None
+
+    def _check_unchanged(self, offered: Credential) -> None:
+        if self._users.find(offered.name) != (None if self._is_invented else offered):
+            what = "was loaded only" if self._is_invented else "has changed"
+            raise CredentialChangedError(
+                f"the credential of {offered.name!r} {what} during the login"
+            ) from None
 
     def _look_up(self, user: str) -> tuple[bytes, bytes, bytes, int]:
         invented = self._users.invent(user)  # For a known user too, so that both take as long.
         found = self._credential = self._users.find(user) or invented
+        self._is_invented = found is invented
         return bytes(SALT_BYTES), found.stored_key, found.server_key, found.iterations
 
     def _first(self, message: str) -> Step:
@@ -148,15 +173,13 @@ class ScramExchange:
         if nonce.endswith(str(self._server.nonce)):  # librdkafka before 2.6.1 repeats its own part.
             self._server.nonce = Nonce(nonce)
         self._server.set_client_final(message)
-        user = self._credential.name
-        if self._users.find(user) != self._credential:
-            raise RefusedError(f"the credential of {user!r} has changed during the login")
-        return Step(self._server.get_server_final().encode(), user)
+        self._check_unchanged(self._credential)
+        return Step(self._server.get_server_final().encode(), self._credential.name)
 
 
-def _wrong(user: str, *, is_known: bool) -> str:
-    """The reason to log for a failed login.
+def _wrong(user: str, *, is_known: bool) -> RefusedError:
+    """The error for a failed login.
 
     An unknown name is not logged: it may be a password in the wrong field.
     """
-    return f"wrong password for {user!r}" if is_known else "unknown user"
+    return WrongPasswordError(user) if is_known else RefusedError("unknown user")

@@ -13,7 +13,7 @@ from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.peers import Address, Peer, PeerError
 from flowlog.broker.security.dialers import dialer_for
 from flowlog.broker.server import BrokerServer
-from flowlog.security.sasl import MECHANISMS, LoginError
+from flowlog.security.sasl import MECHANISMS, LoginError, advance, client_login
 from flowlog.wire import codec, messages
 from tests.broker.security.raw import connect, log_in
 from tests.broker.security.secured import NODE_USER, PLAIN_MODULE
@@ -78,7 +78,7 @@ async def test_a_chain_of_requests_goes_on_across_a_new_login(serve) -> None:
 
 
 async def test_a_node_without_its_metadata_refuses_no_user_for_good(
-    serve, keys, monkeypatch
+    serve, keys, monkeypatch, caplog
 ) -> None:
     """The user may be one that it has not heard of yet."""
     unknown = keys.client() | {"sasl.username": "new"}
@@ -90,3 +90,25 @@ async def test_a_node_without_its_metadata_refuses_no_user_for_good(
         async with await connect(server.bootstrap, keys) as client:
             with pytest.raises((anyio.EndOfStream, anyio.BrokenResourceError)):
                 await log_in(client, unknown)
+    assert "has not loaded the current users yet" in caplog.messages[-1]
+    assert "unknown user" not in caplog.messages[-1]
+
+
+async def test_a_user_that_is_loaded_in_the_middle_of_its_login_can_try_again(
+    serve, keys, monkeypatch, caplog
+) -> None:
+    """Its proof is for the salt that the broker has invented for an unknown user."""
+    settings = keys.client()
+    async with serve() as server:
+        async with await connect(server.bootstrap, keys) as client:
+            requests, response = client_login(settings).requests(), None
+            with monkeypatch.context() as starting:
+                starting.setattr(BrokerServer, "scram_credentials", {})
+                for _ in "handshake", "name":
+                    response = await client.call(*advance(requests, response))
+            with pytest.raises((anyio.EndOfStream, anyio.BrokenResourceError)):
+                await client.call(*advance(requests, response))
+        async with await connect(server.bootstrap, keys) as client:
+            await log_in(client, settings)
+    assert "was loaded only during the login" in caplog.text
+    assert "wrong password" not in caplog.text
