@@ -10,14 +10,7 @@ from urllib.parse import parse_qsl, unquote
 from flowlog.base.ports import is_loopback
 from flowlog.errors import ConfigError
 
-POSTGRES_DEFAULTS: Final = {
-    "application_name": "flowlog",
-    "connect_timeout": "10",
-    "keepalives_idle": "10",
-    "keepalives_interval": "5",
-    "keepalives_count": "4",
-}
-"""libpq's settings, unless the URL has them. A server that has vanished is noticed in 30 s."""
+from .postgres_keepalive import client_settings
 
 _URL: Final = re.compile(
     r"""(?P<dialect>\w+)(?:\+(?P<driver>\w+))?://
@@ -79,10 +72,8 @@ class DatabaseUrl:
 
     def postgres_settings(self) -> dict[str, str]:
         """What to pass to libpq beside the URL."""
-        missing = {
-            name: default for name, default in POSTGRES_DEFAULTS.items() if name not in self.query
-        }
-        return missing | {"client_encoding": "UTF8"}
+        name = {} if "application_name" in self.query else {"application_name": "flowlog"}
+        return name | client_settings(self.query) | {"client_encoding": "UTF8"}
 
     def text_of(self, error: BaseException) -> str:
         """A driver's message on one line."""

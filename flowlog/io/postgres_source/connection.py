@@ -14,6 +14,7 @@ import psycopg
 from psycopg.pq import ExecStatus
 
 from flowlog.io.databases.postgres_errors import class_of
+from flowlog.io.databases.postgres_keepalive import server_statements
 from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import Chunk, ConnectorError
 
@@ -55,7 +56,8 @@ def connect(url: DatabaseUrl, **settings: str) -> Iterator[Connection]:
         url.with_scheme("postgresql"), autocommit=True, prepare_threshold=None, **options
     )
     try:
-        connection.execute(_SESSION)
+        version = connection.info.server_version
+        connection.execute(server_statements(url.query, version, is_local=False) + _SESSION)
         yield connection
     finally:
         connection.close()

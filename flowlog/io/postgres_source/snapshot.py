@@ -42,6 +42,8 @@ SELECT has_table_privilege(%s::oid, 'INSERT, UPDATE, DELETE, TRUNCATE')
 FROM unnest(%s::text[]) name
 """
 """Rights on the columns suffice only together with a right that allows LOCK."""
+_ALLOW_SLOW_READER: Final = "SET LOCAL tcp_user_timeout TO DEFAULT"
+"""A worker reads no rows while it waits for its cluster. A snapshot holds up no other worker."""
 _SNAPSHOT: Final = """
 SELECT pg_current_snapshot()::text, (pg_current_wal_insert_lsn() - '0/0')::bigint,
     (extract(epoch FROM statement_timestamp()) * 1000)::bigint
@@ -83,7 +85,7 @@ def copy_rows(
     """Yield the rows after the last range, and keep `progress` up to date."""
     # The lock comes first: a table that is rewritten looks empty to an older snapshot.
     begin = f"BEGIN ISOLATION LEVEL REPEATABLE READ; LOCK {table.name} IN ACCESS SHARE MODE"
-    yield from Command(connection, begin).wait_for_result()
+    yield from Command(connection, f"{begin}; {_ALLOW_SLOW_READER}").wait_for_result()
     snapshot, progress.overlap_lsn, time_ms = one_row(connection, _SNAPSHOT)
     # A crash keeps the log that is flushed, so only a restore can change that part.
     (flushed_lsn,) = one_row(connection, "SELECT pg_current_wal_flush_lsn() - '0/0'")

@@ -6,13 +6,15 @@ A *draft* is the one long transaction in which `flowlog run` or `flowlog dev` wr
 from __future__ import annotations
 
 import os
+import socket
 import ssl
 from typing import TYPE_CHECKING, Any, Final
 
 import pymysql
 import sqlalchemy as sa
-from pymysql.constants import CLIENT, ER
+from pymysql.constants import CLIENT, CR, ER
 
+from flowlog.base.keepalive import close_when_silent
 from flowlog.errors import ConfigError
 from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import ConnectorError
@@ -21,7 +23,11 @@ _OPTIONS: Final = ("ssl_mode", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket", "
 _SSL_MODES: Final = ("disabled", "preferred", "required", "verify_ca", "verify_identity")
 _READ_TIMEOUT_S: Final = 300
 _IDLE_LIMITS: Final = "wait_timeout = 28800, lock_wait_timeout = 60"
+_PAUSE_MAX_S: Final = 30
+_TRANSFER_LIMITS: Final = f"net_read_timeout = {_PAUSE_MAX_S}, net_write_timeout = {_PAUSE_MAX_S}"
+"""They end the session of a worker that vanishes in the middle of a statement or of its result."""
 _SETTINGS: Final = f"""SET time_zone = '+00:00', default_storage_engine = InnoDB, {_IDLE_LIMITS},
+    {_TRANSFER_LIMITS},
     sql_mode = 'ANSI_QUOTES,STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION'"""
 _CREATING_LOCK: Final = "flowlog"
 
@@ -97,6 +103,21 @@ class MySqlSession(_Connection):
         [(self.packet_bytes_max, version)] = self.rows("SELECT @@max_allowed_packet, @@version")
         self.is_mariadb = "mariadb" in version.lower()
 
+    def connect(self, sock: socket.socket | None = None) -> None:
+        """Connect with a socket that notices a silent host. PyMySQL has no options for that.
+
+        The server reads a whole statement before it runs it, so a lock never leaves data unread.
+        """
+        if sock is None and not self.unix_socket:
+            try:
+                sock = socket.create_connection((self.host, self.port), self.connect_timeout)
+            except OSError as error:
+                message = f"cannot connect: {error}"
+                raise pymysql.OperationalError(CR.CR_CONN_HOST_ERROR, message) from None
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            close_when_silent(sock)
+        super().connect(sock)
+
     def rows(self, statement: str, *values: Any) -> list[tuple[Any, ...]]:
         with self.cursor() as cursor:
             cursor.execute(statement, values or None)
@@ -120,8 +141,8 @@ class MySqlSession(_Connection):
         return super().query(data, unbuffered)
 
     def limit_idle_time(self) -> None:
-        """Set a timeout that frees the transaction's locks if this worker is paused."""
-        self.query("SET wait_timeout = 30")
+        """Set a timeout that frees the transaction's locks if this worker is paused or has vanished."""
+        self.query(f"SET wait_timeout = {_PAUSE_MAX_S}")
 
     def begin_draft(self) -> None:
         """Lift the limit on idle time. The session ends with this transaction."""

@@ -12,7 +12,9 @@ from typing import Any, Final
 import psycopg
 import sqlalchemy as sa
 
+from flowlog.base.keepalive import allowing_slow_reader
 from flowlog.io.databases.postgres_errors import class_of
+from flowlog.io.databases.postgres_keepalive import server_statements
 from flowlog.io.databases.postgres_types import BASE_TYPE
 from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.io.error_classes import ErrorClass
@@ -47,10 +49,11 @@ _DRAFT_LIMITS: Final = (
     "SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL lock_timeout = '60s'"
 )
 _LONG_TRANSACTION: Final = """
-SET LOCAL tcp_keepalives_idle = 30;
 SELECT set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout'
 """
-"""Keepalives free the locks of a machine that has vanished. The timeout exists since version 17."""
+"""The timeout exists since version 17."""
+_IDLE_LIMIT: Final = "SET LOCAL idle_in_transaction_session_timeout = '30s';"
+"""It frees the locks of a worker that is paused, or has vanished behind a connection pool."""
 
 _COLUMNS: Final = f"""
 SELECT attname::text, base.spelled,
@@ -109,14 +112,26 @@ class Postgres(Dialect):
         return postgres_type(column.type)
 
     def engine(self, url: DatabaseUrl) -> sa.Engine:
-        return sa.create_engine(
+        def begin(connection: sa.Connection) -> None:
+            version = _driver(connection).info.server_version
+            connection.exec_driver_sql(server_statements(url.query, version, is_local=True))
+
+        engine = sa.create_engine(
             url.with_scheme("postgresql+psycopg"),
             connect_args={**url.postgres_settings(), "prepare_threshold": None},
             poolclass=sa.NullPool,
         )
+        sa.event.listen(engine, "begin", begin)
+        return engine
 
     def begin_creating(self, connection: sa.Connection) -> None:
-        _driver(connection).execute("SELECT pg_advisory_xact_lock(%s)", [_CREATING_LOCK])
+        lock = f"SELECT pg_advisory_xact_lock({_CREATING_LOCK})"
+        _driver(connection).execute(f"{self._idle_limit} {lock}")
+
+    @property
+    def _idle_limit(self) -> str:
+        """A draft has none, because it may wait for its user."""
+        return "" if self.is_draft else _IDLE_LIMIT
 
     def begin_draft(self, connection: sa.Connection) -> None:
         _driver(connection).execute(f"{_DRAFT_LIMITS}; {_EXACT_TEXTS}; {_LONG_TRANSACTION}")
@@ -137,10 +152,8 @@ class Postgres(Dialect):
 
     def columns(self, connection: sa.Connection) -> Sequence[Found]:
         driver, table = _driver(connection), self._target.quoted
-        # The timeout frees the offset's lock if this worker is paused. A draft may wait for its user.
-        timeout = "" if self.is_draft else "SET LOCAL idle_in_transaction_session_timeout = '30s';"
         try:
-            driver.execute(f"{timeout} LOCK TABLE {table} IN ACCESS SHARE MODE")
+            driver.execute(f"{self._idle_limit} LOCK TABLE {table} IN ACCESS SHARE MODE")
         except psycopg.errors.UndefinedTable:
             return []
         if (attributes := driver.execute(_ATTRIBUTES, [table]).fetchall()) != self._attributes:
@@ -318,8 +331,11 @@ def _driver(connection: sa.Connection) -> psycopg.Connection[Any]:
 
 
 def _copy(driver: psycopg.Connection[Any], into: str, rows: Sequence[Row]) -> int:
-    """Copy rows into a table. Return how many rows the server has stored."""
-    with driver.cursor() as cursor:
+    """Copy rows into a table. Return how many rows the server has stored.
+
+    The server reads no further rows while one of them waits for a lock, or for a slow trigger.
+    """
+    with allowing_slow_reader(driver.fileno()), driver.cursor() as cursor:
         with cursor.copy(f"COPY {into} FROM STDIN") as copy:
             write = copy.write_row
             for row in rows:
