@@ -2,20 +2,24 @@
 
 import gc
 import json
+import os
+import resource
 import subprocess
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 from paho.mqtt import publish as publishing
 
 import flowlog as fl
+from flowlog.base.ports import free_ports
 from flowlog.errors import ConfigError
 from flowlog.io.mqtt_source.link import MqttLink
 from flowlog.security.authority import Authority
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.testing import Numbered
+from tests.servers.firewall import own_network, shorten_keepalives
 from tests.servers.mosquitto import Mosquitto
 from tests.waiting import Deadline
 
@@ -75,6 +79,46 @@ def test_a_retained_message_comes_once_and_an_old_filter_brings_nothing(server):
         next(chunks)
         publish(server, ("old", '{"number": 2}'), ("a", '{"number": 3}'))
         assert take(chunks, 1) == [("a", Numbered(3))]
+
+
+@pytest.mark.servers
+def test_a_worker_with_over_1024_descriptors_connects_again(server):
+    source = fl.io.mqtt(server.url, "a", value=Numbered)
+    with reading(source) as chunks:
+        next(chunks)
+    publish(server, ("a", '{"number": 1}'))
+    with ExitStack() as stack:
+        soft, hard = limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2048), hard))
+        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        for _ in range(1024):
+            stack.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        with reading(source) as chunks:
+            assert take(chunks, 1) == [("a", Numbered(1))]
+
+
+@pytest.mark.servers
+def test_a_silent_server_is_named_and_the_next_connection_gets_the_session(tmp_path, monkeypatch):
+    shorten_keepalives(monkeypatch)
+    monkeypatch.setattr("flowlog.io.mqtt_source.link.KEEP_ALIVE_S", 3600)
+    with own_network() as firewall, Mosquitto(tmp_path) as server:
+        source = fl.io.mqtt(server.url, "a", value=Numbered)
+        with reading(source) as vanished, reading(source) as successor:
+            next(vanished)
+            firewall.forget(server.port)
+            publish(server, ("a", '{"number": 1}'))
+            assert take(successor, 1) == [("a", Numbered(1))]
+            with pytest.raises(ConnectionError, match=f"MQTT server 127.0.0.1:{server.port}"):
+                take(vanished, 1)
+
+
+def test_a_server_that_cannot_be_reached_is_named():
+    [port] = free_ports(1)
+    with (
+        reading(fl.io.mqtt(f"mqtt://127.0.0.1:{port}", "a", value=Numbered)) as chunks,
+        pytest.raises(ConnectionError, match=f"connect to the MQTT server 127.0.0.1:{port}"),
+    ):
+        next(chunks)
 
 
 @pytest.mark.servers

@@ -6,6 +6,8 @@ paused would then take the MQTT session back from the worker that has replaced i
 
 from __future__ import annotations
 
+import select
+import socket
 import ssl
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -13,12 +15,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from paho.mqtt import client as paho
-from paho.mqtt.enums import CallbackAPIVersion
+from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.reasoncodes import ReasonCode
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
+from flowlog.base.keepalive import close_when_silent
 from flowlog.io.error_classes import ErrorClass
 from flowlog.streams.connectors.protocols import ConnectorError
 
@@ -79,6 +82,7 @@ class MqttLink:
         self.has_identifiers = False
         self.expiry_s: int | None = None
         self._source = source
+        self._name = f"the MQTT server {source.server.host}:{source.server.port}"
         self._is_clean = is_clean
         self._messages: list[paho.MQTTMessage] = []
         self._answers: list[Any] = []
@@ -124,6 +128,10 @@ class MqttLink:
             connect(server.host, server.port, KEEP_ALIVE_S)
         except ssl.SSLCertVerificationError as error:
             raise ConnectorError(str(error), hint="give its authority as ca=") from None
+        except OSError as error:
+            raise ConnectionError(f"cannot connect to {self._name}: {error}") from None
+        if isinstance(connection := self._client.socket(), socket.socket):
+            close_when_silent(connection)
         flags, reason, granted = self._answer()
         if reason.is_failure:
             raise error_of("refuses the connection", reason)
@@ -184,7 +192,7 @@ class MqttLink:
         client.disconnect()
         if (connection := client.socket()) is not None:
             connection.close()
-        # No cycle is left, so the client closes its other sockets at once.
+        # No cycle is left, so the client is freed at once.
         client.on_message = client.on_connect = client.on_disconnect = None
         client.on_subscribe = client.on_unsubscribe = None
 
@@ -200,17 +208,33 @@ class MqttLink:
         end_s = time.monotonic() + ANSWER_WAIT_S
         while not self._answers:
             if time.monotonic() > end_s:
-                raise TimeoutError("the MQTT server does not answer")
+                raise TimeoutError(f"{self._name} has not answered in {ANSWER_WAIT_S:g} s")
             self._poll(_POLL_S)
         return self._answers.pop()
 
     def _poll(self, timeout_s: float) -> None:
         """Read one packet, if there is one."""
-        if (code := self._client.loop(timeout_s)) and not self._answers:
+        if (code := self._exchange_packets(timeout_s)) and not self._answers:
             # If a login has expired, the next connection shows whether that lasts.
             if self._end_reason is None or self._end_reason.value == _NOT_AUTHORIZED:
-                raise ConnectionError(f"MQTT: {self._end_reason or paho.error_string(code)}")
+                reason = self._end_reason or paho.error_string(code)
+                raise ConnectionError(f"no connection to {self._name}: {reason}")
             raise error_of("has closed the connection", self._end_reason)
+
+    def _exchange_packets(self, timeout_s: float) -> MQTTErrorCode:
+        """Do what paho's `loop` does. That uses `select`, which fails for descriptors from 1,024 on."""
+        client = self._client
+        if (connection := client.socket()) is None:
+            return MQTTErrorCode.MQTT_ERR_NO_CONN
+        has_decrypted = isinstance(connection, ssl.SSLSocket) and connection.pending() > 0
+        poll = select.poll()
+        poll.register(connection, select.POLLIN | (select.POLLOUT if client.want_write() else 0))
+        is_ready = has_decrypted or poll.poll(timeout_s * 1000)
+        if is_ready and (code := client.loop_read()):
+            return code
+        if client.want_write() and (code := client.loop_write()):
+            return code
+        return client.loop_misc()
 
 
 def _properties(packet: int, **values: int) -> Properties:
