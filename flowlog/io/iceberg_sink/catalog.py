@@ -13,13 +13,13 @@ from urllib.parse import unquote
 
 from pyarrow.fs import FileSelector
 from pyiceberg import exceptions
-from pyiceberg.catalog import load_catalog
 from pyiceberg.io import load_file_io
 from pyiceberg.io.pyarrow import PyArrowFileIO
 from pyiceberg.utils.config import Config
 
 from flowlog.streams.connectors.protocols import BadRowError, ConnectorError
 
+from .deadlines import open_catalog
 from .errors import hint_if_lasting
 
 _NEW_TABLE: Final = {
@@ -46,7 +46,7 @@ class Connection:
         secrets = {*_secrets_in(properties), *_secrets_in(Config().get_catalog_config(name) or {})}
         self._secrets = sorted(filter(None, secrets), key=len, reverse=True)
         with self.mapped_errors():
-            self._catalog = load_catalog(name, **properties)
+            self._catalog = open_catalog(name, properties)
 
     def close(self) -> None:
         self._catalog.close()
