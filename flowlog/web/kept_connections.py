@@ -34,12 +34,18 @@ class KeptConnections:
     def borrow(
         self, server: Hashable, new_client: Callable[[], HttpClient]
     ) -> Iterator[HttpClient]:
-        """An idle connection to the server, or a new one. It is kept unless the block raises."""
+        """An idle connection to the server, or a new one. It is kept unless the block raises.
+
+        After a timeout the server's other idle connections are closed too. If a firewall has
+        forgotten them all, each would otherwise cost a timeout of its own.
+        """
         client = self._take(server) or new_client()
         try:
             yield client
-        except BaseException:
+        except BaseException as error:
             client.close()
+            if isinstance(error, TimeoutError):
+                self._close_idle_to(server)
             raise
         self._keep(server, client)
 
@@ -56,6 +62,11 @@ class KeptConnections:
         self._lock = threading.Lock()
         self._is_sweeping = False
         self.close_idle()
+
+    def _close_idle_to(self, server: Hashable) -> None:
+        with self._lock:
+            for client in self._idle.pop(server, ()):
+                client.close()
 
     def _take(self, server: Hashable) -> HttpClient | None:
         with self._lock:

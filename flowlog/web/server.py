@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
+from flowlog.base.keepalive import close_when_silent
 from flowlog.base.ports import free_port, is_loopback, refuse_taken
 from flowlog.config.file import load_config
 from flowlog.config.sections import HTTP_VARIABLES, HttpSettings, http_settings
@@ -69,6 +70,8 @@ class WebServer:
         self._socket = listener or listen(address)
         # Connections inherit this. Without it, a body waits 40 ms until its head is acknowledged.
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        # uvicorn would wait for ever for a vanished client's request. A live one may read slowly.
+        close_when_silent(self._socket, has_user_timeout=False)
         self.host: str = self._socket.getsockname()[0]
         self.port: int = self._socket.getsockname()[1]
         self._server: Any = None

@@ -3,6 +3,8 @@
 import json
 import os
 import ssl
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from hashlib import sha1
 
@@ -14,8 +16,9 @@ from flowlog.cli.common.exits import ExitCode
 from flowlog.cli.main import main
 from flowlog.security.authority import Authority
 from tests.broker.tiering.operating import CREATE, problems, tiered_broker, wait_offloaded
+from tests.servers.firewall import own_network
 from tests.servers.s3_mock import EXPIRED, KEYS, VALID, S3Mock
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.thorough
 
@@ -57,6 +60,38 @@ def check_waits(repair):
         assert not failed.value.is_lasting
         repair()
         assert store.read_range("one", 0, 3) == b"con"
+
+
+@pytest.fixture
+def firewall():
+    with own_network() as firewall:
+        yield firewall
+
+
+def test_a_firewall_that_forgets_all_connections_costs_one_timeout(
+    firewall, s3, keys, monkeypatch, caplog
+):
+    monkeypatch.setattr(bucket, "FAST_READ_TIMEOUT_S", stretched(2))
+    together, timeouts = threading.Barrier(4), []
+    with closing(open_store(PLACE, fails_fast=True)) as store, ThreadPoolExecutor(4) as threads:
+
+        def wait_for_the_others(_handler):
+            together.wait(stretched(60))
+
+        def read_on_four_connections():
+            s3.refusal = wait_for_the_others
+            assert set(threads.map(store.read_durable, 4 * ["one"])) == {b"content"}
+            s3.refusal = lambda _: None
+
+        store._client.meta.events.register(
+            "response-received.s3", lambda exception, **_: exception and timeouts.append(exception)
+        )
+        read_on_four_connections()
+        firewall.forget(s3.server_port)
+        assert store.read_durable("one") == b"content"
+        read_on_four_connections()
+    assert len(timeouts) == 1
+    assert f"{PLACE} has not answered in time" in caplog.text
 
 
 def process_output(expiration):

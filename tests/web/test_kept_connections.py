@@ -2,7 +2,7 @@
 
 import socket
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 from starlette.responses import Response
@@ -13,6 +13,7 @@ from flowlog.web.client import open_request
 from flowlog.web.kept_connections import KEPT_CONNECTIONS
 from flowlog.web.server import WebServer
 from tests.process import Process
+from tests.servers.firewall import own_network, shorten_keepalives
 from tests.waiting import stretched, wait_until
 
 
@@ -30,8 +31,8 @@ def serving(port=0):
         server.stop()
 
 
-def request(url):
-    timeout_s = stretched(60)
+def request(url, timeout_s=60):
+    timeout_s = stretched(timeout_s)
     return open_request(HttpSettings(), url, "GET", "/", timeout_s=timeout_s, keeps_connection=True)
 
 
@@ -68,6 +69,36 @@ def test_an_idle_connection_leaves_no_socket_and_no_thread(monkeypatch, closer):
         wait_until(lambda: not KEPT_CONNECTIONS._is_sweeping, what="the end of the thread")
         assert not KEPT_CONNECTIONS._idle
         assert own_port(server.url)
+
+
+@pytest.mark.thorough
+def test_a_firewall_that_forgets_all_connections_costs_one_timeout(monkeypatch):
+    monkeypatch.setattr(kept_connections, "IDLE_S", 10_000)
+    with own_network() as firewall, serving() as server:
+        server._server.config.timeout_keep_alive = 10_000
+        with ExitStack() as stack:
+            ports = {int(stack.enter_context(request(server.url)).read()) for _ in range(3)}
+        firewall.forget(server.port)
+        with pytest.raises(TimeoutError), request(server.url, timeout_s=0.2):
+            pass
+        with request(server.url, timeout_s=10) as response:
+            assert int(response.read()) not in ports
+        KEPT_CONNECTIONS.close_idle()
+
+
+@pytest.mark.thorough
+def test_the_server_closes_the_connection_of_a_client_that_vanishes_within_a_request(monkeypatch):
+    shorten_keepalives(monkeypatch)
+    with (
+        own_network() as firewall,
+        serving() as server,
+        socket.create_connection(("127.0.0.1", server.port)) as client,
+    ):
+        client.sendall(b"POST / HT")
+        connections = server._server.server_state.connections
+        wait_until(lambda: connections, what="accepted")
+        firewall.forget(server.port)
+        wait_until(lambda: not connections, what="closed", deadline_s=20)
 
 
 FORKING = """

@@ -6,6 +6,7 @@ The server must support If-None-Match on writes, and If-Match for `replace` and 
 from __future__ import annotations
 
 import io
+import logging
 import posixpath
 import threading
 from base64 import b64encode
@@ -22,9 +23,17 @@ from botocore import exceptions
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
+from flowlog.base.logs import RARELY
+
 from . import CHUNK_BYTES, LOCK, ObjectStoreError, ReadAt, StoreBusyError, check_by_reading
 from .errors import S3_HINTS
 
+log: Final = logging.getLogger("flowlog.object_store")
+
+CONNECT_TIMEOUT_S: Final = 10
+"""boto3 applies it also to each wait while a request is sent."""
+READ_TIMEOUT_S: Final = 60
+FAST_READ_TIMEOUT_S: Final = 20
 RENEW_S: Final = 15.0
 STALE_S: Final = 120.0
 """A lock that was not renewed for so long, by the server's clock, is that of a dead process."""
@@ -40,6 +49,7 @@ RECONNECT_S: Final = 5.0
 _LOST_RACE: Final = ("PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey")
 _EXPIRED: Final = ("ExpiredToken", "TokenRefreshRequired")
 _NO_CREDENTIALS: Final = (exceptions.NoCredentialsError, exceptions.SSOError)
+_TIMEOUTS: Final = (exceptions.ConnectTimeoutError, exceptions.ReadTimeoutError)
 _S3_OPERATIONS: Final = ("CopyObject", "DeleteObject", "GetObject", "ListObjectsV2", "PutObject")
 _WRONG_SETTINGS: Final = (
     exceptions.ConfigParseError,
@@ -80,11 +90,11 @@ class BucketStore:
         self._bucket, self._prefix = bucket, prefix
         self._owner = uuid4().hex.encode()
         self._renewing = threading.Lock()
-        timeout_s, attempts = (20, 2) if fails_fast else (60, 5)
+        timeout_s, attempts = (FAST_READ_TIMEOUT_S, 2) if fails_fast else (READ_TIMEOUT_S, 5)
         retries = {"mode": "standard", "total_max_attempts": attempts}
         self._settings = settings
         self._config = Config(
-            connect_timeout=10,
+            connect_timeout=CONNECT_TIMEOUT_S,
             read_timeout=timeout_s,
             retries=retries,
             max_pool_connections=CONNECTIONS_MAX,
@@ -131,7 +141,7 @@ class BucketStore:
         # A verified upload has its own checksum. SHA-256 would cost more than all the rest.
         unsigned = self._config.merge(Config(s3={"payload_signing_enabled": False}))
         try:
-            return _Clients(
+            clients = _Clients(
                 session.client("s3", config=self._config, **self._settings),
                 session.client("s3", config=unsigned, **self._settings),
             )
@@ -139,8 +149,22 @@ class BucketStore:
             raise
         except ValueError:  # Its text repeats the URL, which may hold a password.
             raise ObjectStoreError("the S3 endpoint is not a valid URL", is_lasting=True) from None
+        for client in clients:
+            client.meta.events.register("response-received.s3", self._note_attempt)
+        return clients
+
+    def _note_attempt(self, exception: Exception | None = None, **_: object) -> None:
+        """Close the idle connections after one has failed, before boto3 repeats the request.
+
+        If a firewall has forgotten them all, each would otherwise cost a timeout of its own.
+        """
+        if isinstance(exception, _TIMEOUTS):
+            log.warning("%s has not answered in time", self.name, extra=RARELY)
+        if isinstance(exception, (*_TIMEOUTS, exceptions.ConnectionClosedError)):
+            self.close()
 
     def close(self) -> None:
+        """Close the idle connections. A later request opens a new one."""
         for client in self._clients or ():
             client.close()
 
@@ -230,8 +254,9 @@ class BucketStore:
                         while chunk := body.read(CHUNK_BYTES):
                             position += len(chunk)
                             yield chunk
-                except Exception:  # boto3 does not retry within a body.
+                except Exception as error:  # boto3 does not retry within a body.
                     if (attempts := attempts + 1) < READ_ATTEMPTS:
+                        self._note_attempt(error)
                         continue
                     raise
                 return
@@ -366,6 +391,8 @@ class BucketStore:
                     is_lasting=code in S3_HINTS,
                 ) from None
         except Exception as error:
+            if isinstance(error, _TIMEOUTS):  # It may have come while a body was read.
+                self.close()
             self._needs_credentials |= isinstance(error, _NO_CREDENTIALS)
             raise ObjectStoreError(
                 f"{self.name}: {_describe(error)}", is_lasting=isinstance(error, _WRONG_SETTINGS)
