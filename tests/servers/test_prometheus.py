@@ -87,6 +87,15 @@ def test_a_connector_that_keeps_failing_or_holds_a_long_log_raises_an_alert(tmp_
     check_rules(tmp_path, series, firing)
 
 
+def test_a_sink_without_progress_raises_an_alert(tmp_path):
+    values = {"hangs": "0x15 30+60x4", "idle": "0x20", "slow": "40x20", "recovered": "0+60x18 0x1"}
+    series = [
+        {"series": f'flowlog_stream_connector_stalled_seconds{{connector="{name}"}}', "values": one}
+        for name, one in values.items()
+    ]
+    check_rules(tmp_path, series, firing_by("connector", {"hangs": "SinkStalled"}, at="20m"))
+
+
 def test_a_loss_raises_an_alert_for_an_hour_even_if_it_came_before_the_first_scrape(tmp_path):
     values = {"first": "_x80 1x10", "later": "0x80 1x10", "old": "1x90", "none": "0x90"}
     series = [

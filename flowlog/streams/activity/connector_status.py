@@ -8,6 +8,9 @@ import msgspec
 
 State = Literal["standby", "running", "retrying", "finished", "failed"]
 
+STALLED_S: Final = 60.0
+"""A sink whose `stalled_s` reaches this is reported."""
+
 REOPEN_HINT: Final = (
     'if more can come, end the function with raise fl.RetryLaterError("closed", after_s=1),'
     " and it is called again"
@@ -22,6 +25,7 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
     records: committed by a source, or written by a sink.
     error: why it is retrying or has failed.
     failing_s: for how long it has failed again and again without moving a record.
+    stalled_s: for how long a sink has waited for its target without progress, in one call or in retries.
     held_bytes: the log that the other system keeps for a source, as the source last reported it.
     unreadable: how many files or other items a source cannot read now.
     has_returned: it is a function that has ended, although neither `history=True` nor a single run
@@ -41,6 +45,7 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
     retries: int = 0
     error: str = ""
     failing_s: float = 0.0
+    stalled_s: float = 0.0
     held_bytes: int | None = None
     unreadable: int | None = None
     has_returned: bool = False

@@ -158,6 +158,7 @@ def _connector(
     for count in "records", "skipped", "dead_letters", "retries":
         fields[count] = sum(getattr(status, count) for status in statuses)
     fields["failing_s"] = max(status.failing_s for status in statuses)
+    fields["stalled_s"] = max(status.stalled_s for status in statuses)
     rates = [
         (new.records - old.records) / _length_s(span)
         for span in spans

@@ -17,7 +17,7 @@ from flowlog.cli.common.output import Row
 from flowlog.cli.common.text import plural, short_duration, short_time
 from flowlog.client.cluster import Cluster
 from flowlog.client.lag.group_offsets import deleted_notes
-from flowlog.streams.activity.connector_status import REOPEN_HINT
+from flowlog.streams.activity.connector_status import REOPEN_HINT, STALLED_S
 from flowlog.streams.activity.inactive_versions import InactiveVersion, read_inactive
 from flowlog.streams.activity.reading import read_app, waiting_count
 from flowlog.streams.activity.report import STUCK
@@ -381,6 +381,10 @@ def check_connector(row: Row, app: str) -> Finding:
     if row["state"] in ("retrying", "failed"):
         message, hint = f"{name} is {row['state']}: {row['error']}", f"check {row['description']}"
         return Finding("connectors", "failed", message, hint, top)
+    if (stalled_s := row.get("stalled_s", 0)) >= STALLED_S:
+        waited = f"it has waited {short_duration(stalled_s)} for {row['description']}"
+        hint = "look there for a lock, a slow statement or a cut link"
+        return Finding("connectors", "failed", f"{name} makes no progress: {waited}", hint, top)
     if (row["lag_seconds"] or 0) >= SINK_LAG_S:
         message = f"a record has waited {short_duration(row['lag_seconds'])} for {name}"
         hint = "unless its batches take that long, the target is too slow"

@@ -309,6 +309,14 @@ ALERTS: Final = (
         "`flowlog app top` shows its error. It goes on by itself when the other side is back.",
     ),
     Alert(
+        "FlowlogSinkStalled",
+        "warning",
+        "1m",
+        "max by (app, connector) (flowlog_stream_connector_stalled_seconds) > 60",
+        "Sink {{ $labels.connector }} of {{ $labels.app }} makes no progress.",
+        "`flowlog doctor APP` names the target that it waits for. Look there for a lock, a slow statement or a cut link.",
+    ),
+    Alert(
         "FlowlogSourceHoldsLog",
         "warning",
         "15m",

@@ -39,6 +39,7 @@ from .endpoint import Endpoint
 from .positions import prepare_positions
 from .sinking import run_sink
 from .sourcing import run_source
+from .target_waits import TargetWaits
 from .turn import POLL_S, Orders, Seat, Turn
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
@@ -96,7 +97,9 @@ class Connectors:
                 name, loop.failure = loop.status.name, None
                 work = loop.run(transport, member_client_id(app, address), self._stop)
                 self._running[name] = transport.start(f"flowlog-{name}", work)
+        now_s = transport.clock.monotonic_s()
         for loop in self._loops:
+            loop.target_waits.maybe_warn(app, loop.status, now_s)
             if (failure := loop.failure or self._failure) is not None:
                 raise failure
 
@@ -167,7 +170,9 @@ class Connectors:
         now_s = transport.clock.monotonic_s() if (transport := self._transport) else None
         return [
             msgspec.structs.replace(
-                loop.status, failing_s=0.0 if now_s is None else loop.failing_s(now_s)
+                loop.status,
+                failing_s=0.0 if now_s is None else loop.failing_s(now_s),
+                stalled_s=0.0 if now_s is None else loop.target_waits.stalled_s(now_s),
             )
             for loop in self._loops
         ]
@@ -196,6 +201,7 @@ class _ConnectorLoop:
         self.endpoint = Endpoint(info, connector.topic.name)
         self.hurry = threading.Event()
         self.orders = Orders()
+        self.target_waits = TargetWaits()
         self.is_awaited = self.is_held = False
         self.may_open_target, self.is_open = True, False
         self.draft: Sink | None = None
@@ -227,6 +233,8 @@ class _ConnectorLoop:
         admin, seat = transport.open_admin(), None
         self.status.state, self.status.held_bytes = "standby", None
         self.status.unreadable = None
+        # An earlier run that hangs was left behind, and keeps its own.
+        target_waits = self.target_waits = TargetWaits()
         try:
             while not stop.is_set():
                 try:
@@ -234,6 +242,7 @@ class _ConnectorLoop:
                         seat = Seat(transport.open_input(terms, stop))
                     turn = Turn(transport, admin, seat, stop)
                     turn.hurry, turn.orders = self.hurry, self.orders
+                    turn.target_waits = target_waits
                     turn.is_awaited, turn.fills_table = self.is_awaited, self.fills_table
                     yield from self._take_turn(turn)
                 except Exception as error:
@@ -246,6 +255,7 @@ class _ConnectorLoop:
             else:
                 self.failure = error
         finally:
+            target_waits.clear()
             if seat is not None:
                 seat.member.close()
 
@@ -254,12 +264,14 @@ class _ConnectorLoop:
         if status.state == "retrying":
             yield from turn.pause(self._pause_s)
         while not (self.may_open_target or turn.is_over):
+            turn.target_waits.clear()
             yield from turn.pause(HELD_POLL_S)
         if turn.is_over:
             return
         if turn.seat is not None and not turn.seat.partitions:
             status.state, status.error, status.held_bytes = "standby", "", None
             status.unreadable = None
+            turn.target_waits.clear()
             self.orders.is_done |= status.kind == "sink" and turn.seat.rebalance_count > 0
             yield from turn.pause(inf)
         elif isinstance(connector, DeclaredSink):
@@ -278,6 +290,7 @@ class _ConnectorLoop:
                 yield from run_sink(replace(sink, sink=self.draft or sink.sink), turn, self.status)
         finally:
             self.is_open = False
+            turn.target_waits.end("other")  # The next attempt begins by opening the target.
 
     def _terms(self, admin: Admin, client_id: str) -> GroupTerms | None:
         connector, topics = self._connector, [self._connector.topic.name]

@@ -11,7 +11,7 @@ from __future__ import annotations
 import dataclasses
 import logging
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
@@ -56,6 +56,7 @@ from .bad_rows import set_aside
 from .postponed_rows import PostponedRows
 from .sink_decoding import SinkRowDecoder
 from .sink_replays import SinkReplays
+from .target_waits import Call
 from .turn import POLL_S, Turn
 from .waiting_rows import WaitingRows, answer_end, middle_of
 
@@ -179,17 +180,24 @@ class _SinkFeeder:
         for part, held in self._admin.offset_ranges(new).items() if new else ():
             self._commits[part.number] = SinkCommit(held.start, is_placeholder=True)
         self._commit()  # So that lag shows.
+        waits, now_s = self._turn.target_waits, self._turn.clock.monotonic_s
+        waits.begin("open", now_s())
         with (
             self._sink.sink.open(self._run) as self._writer,
             closing(self._open_reader()) as reader,
             closing(self._events),
             closing(self._replays),
         ):
+            waits.end("open")
             try:
                 yield from self._write_until_over(reader)
             finally:  # A target without offsets must not get again what it took before a failure.
                 if not self._turn.is_revoked:
                     self._commit()
+                waits.begin("other", now_s())  # Closing the target may hang too.
+
+    def _waiting_for(self, call: Call) -> AbstractContextManager[None]:
+        return self._turn.target_waits.during(call, self._turn.clock.monotonic_s())
 
     def _open_reader(self) -> BoundedReader:
         """Open a reader at the offsets where the target goes on.
@@ -252,7 +260,8 @@ class _SinkFeeder:
                     return
                 raise CommitRefusedError("the sink's group does not take its offsets")
             self._write_due(now_s)
-            self._postponed.retry(self._writer, self._apply_on_error)
+            with self._waiting_for("other"):
+                self._postponed.retry(self._writer, self._apply_on_error)
             self._note_ends()
             self._commit()
             yield from self._replays.run()
@@ -300,7 +309,8 @@ class _SinkFeeder:
 
     def _is_restored(self) -> bool:
         """Whether the target has other positions. A write notices that too, but may never come."""
-        stored = self._writer.stored_offsets()
+        with self._waiting_for("other"):
+            stored = self._writer.stored_offsets()
         return stored is not None and any(
             stored.get(number) != commit.position for number, commit in self._commits.items()
         )
@@ -428,17 +438,21 @@ class _SinkFeeder:
         """Write replayed rows. The target keeps its offset and its checksum."""
         before, writer = self._commits[partition], self._writer
         position = position_of(generation, before.written_offset)
-        checksums = writer.stored_checksums() if isinstance(writer, ChecksumWriter) else {}
+        with self._waiting_for("other"):
+            checksums = writer.stored_checksums() if isinstance(writer, ChecksumWriter) else {}
         self._write_batch(
             SinkBatch(partition, rows, before.position, position, checksums.get(partition, 0))
         )
         self._update(partition, generation=generation, position=position)
 
     def _write_batch(self, batch: SinkBatch, messages: Sequence[Any] = ()) -> None:
-        self._postponed.write(self._writer, batch, messages)
+        with self._waiting_for("write"):
+            self._postponed.write(self._writer, batch, messages)
         if self._checks_effect and self._keeps_offsets:
             self._checks_effect = False
-            if (self._writer.stored_offsets() or {}).get(batch.partition) == batch.stored_offset:
+            with self._waiting_for("other"):
+                stored = self._writer.stored_offsets() or {}
+            if stored.get(batch.partition) == batch.stored_offset:
                 raise _UnmovedOffsetError(self._run, batch)
         self._status.records += len(batch.rows)
         self._status.state, self._status.error = "running", ""
@@ -452,6 +466,8 @@ class _SinkFeeder:
             offset = max(self._ends.pop(partition), self._commits[partition].offset)
             self._update(partition, offset=offset)
             self._behind.discard(partition)
+        if not self._behind:  # A write that seemed to fail may have taken effect.
+            self._turn.target_waits.end("write")
         if not self._behind or self._status.state == "standby":
             self._status.state, self._status.error = "running", ""
 

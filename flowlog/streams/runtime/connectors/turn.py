@@ -15,6 +15,8 @@ from flowlog.streams.connectors.corrections import SourceChange
 from flowlog.streams.connectors.protocols import ListedSource
 from flowlog.streams.ports import Admin, Committed, GroupInput, TopicPart, Transport, Work
 
+from .target_waits import TargetWaits
+
 POLL_S: Final = 0.1
 
 
@@ -89,6 +91,7 @@ class Turn:
         self.hurry = threading.Event()
         """Set while the version hands over, or at the end of a run: a sink then writes its batches at once."""
         self.orders = Orders()
+        self.target_waits = TargetWaits()
         self.fills_table = False
         """Whether the app makes a table of this source, with the source's keys."""
         self.is_awaited = False

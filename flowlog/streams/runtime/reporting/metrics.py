@@ -189,6 +189,16 @@ def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], V
         {(connector.name,): connector.failing_s for connector in report.connectors},
     )
     yield (
+        "connector_stalled_seconds",
+        "For how long a sink has waited for its target without progress, in one call or in retries.",
+        ("connector",),
+        {
+            (connector.name,): connector.stalled_s
+            for connector in report.connectors
+            if connector.kind == "sink"
+        },
+    )
+    yield (
         "connector_held_bytes",
         "The log that another system keeps for a source, such as the WAL behind a replication slot.",
         ("connector",),
