@@ -14,6 +14,7 @@ from math import inf
 from typing import Any, Final
 
 from flowlog.base.backoff import Backoff
+from flowlog.base.keepalive import close_when_silent
 from flowlog.client.errors import UnreachableError
 from flowlog.client.mismatch import find_mismatch
 from flowlog.client.pin import OLD_BROKER, ClusterPin
@@ -62,7 +63,7 @@ class Dialer:
         timeout_ms = settings.number("socket.timeout.ms", timeout_ms)
         self.timeout_s = timeout_ms / 1000
         self._connect_s = settings.number("socket.connection.setup.timeout.ms", timeout_ms) / 1000
-        self._keeps_alive = settings.text("socket.keepalive.enable").lower() in TRUE
+        self._keeps_alive = settings.text("socket.keepalive.enable", "true").lower() in TRUE
         self.idle_s = settings.number("connections.max.idle.ms", IDLE_MS) / 1000 or inf
         first_ms = settings.number("reconnect.backoff.ms", 50)
         longest_ms = max(first_ms, settings.number("reconnect.backoff.max.ms", 1000))
@@ -123,7 +124,8 @@ class Dialer:
     def _greet(self, address: Address, ip: str, timeout_s: float) -> Connection:
         tls = self._tls.current() if self._tls else None
         connection = Connection(address, tls, ip=ip, timeout_s=timeout_s, client_id=self._client_id)
-        connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, self._keeps_alive)
+        if self._keeps_alive:  # For requests that a broker may hold for minutes, such as JoinGroup.
+            close_when_silent(connection.socket, has_user_timeout=False)
         self.pin.reached[address] = ip
         if any(
             served[1] < _NEEDED_VERSIONS.get(key, 0) for key, served in connection.served.items()
