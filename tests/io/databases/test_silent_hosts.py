@@ -7,6 +7,7 @@ import pytest
 
 from flowlog.base.background import in_background
 from flowlog.io.databases.urls import DatabaseUrl
+from flowlog.io.postgres_source import reading
 from flowlog.io.sql_sink import mysql_connection
 from flowlog.io.sql_sink.offsets import StoredOffsets
 from tests.io.databases.database import Database, MySqlDatabase, postgres_database
@@ -213,7 +214,8 @@ def take_with_retries(reader, count):
 
 
 @servers
-def test_a_source_notices_a_silent_server_and_gets_its_slot_back(firewall, pg, reader):
+def test_a_source_notices_a_silent_server_and_gets_its_slot_back(firewall, pg, reader, monkeypatch):
+    monkeypatch.setattr(reading, "IDLE_S", 0.2)  # No connection is then idle for a keepalive.
     reader.copy()
     pg.sql("INSERT INTO t VALUES (1, 'before')")
     reader.take(1)
