@@ -47,11 +47,12 @@ class Producers:
         if len(waiting) == 1:
             self._deliver(one.topic, one.partition)
 
-    def _deliver(self, *part, pause_s=None):
-        simulation = self._simulation
-        if not simulation.network.serves("producer", part):
-            pause_s = pause_s or self._timeout_s * simulation.random.uniform(0.8, 1)
-            return simulation.plan(pause_s, partial(self._deliver, *part, pause_s=1))
+    def _deliver(self, *part, has_timed_out=False):
+        simulation, network = self._simulation, self._simulation.network
+        if not network.serves("producer", part):
+            is_silent = network.leader(part).broker in network.down_since_s and not has_timed_out
+            pause_s = self._timeout_s * simulation.random.uniform(0.8, 1) if is_silent else 1
+            return simulation.plan(pause_s, partial(self._deliver, *part, has_timed_out=True))
         for one in self._waiting.pop(part):
             self._app.write(simulation, one)
             self.left_count -= 1
@@ -129,6 +130,7 @@ class Story:
         if self._cut_off is not None and (healthy := self._left_group - self._cut_off):
             self.problems.append(f"{healthy} made way, but was not cut off")
         self._heal()
+        self._wait_for_results(self._network.now_s)
         simulation.settle()
         self.problems += self._differences()
         self._run_until(lambda: not self._unready(), limit_s=5)
@@ -169,15 +171,10 @@ class Story:
             strike()
 
     def _check_that_results_resume(self):
-        simulation, producers = self._simulation, self._producers
+        simulation = self._simulation
         if self._fault is host_vanishes and self._pick.random() < 0.5:
             simulation.plan(self._pick.uniform(5, 30), self._heal)  # Its tasks move once more.
-
-        def is_overdue():
-            since_s = max(self._began_s, producers.delivered_s)
-            return not producers.left_count and self._network.now_s > since_s + RESUME_S
-
-        self._run_until(lambda: is_overdue() or not (producers.left_count or self._differences()))
+        self._wait_for_results(self._began_s)
         self.problems += [f"during the fault: {text}" for text in self._differences()]
         simulation.note(f"all results are there after {self._network.now_s - self._began_s:.0f} s")
         for host in self._cut_off:
@@ -185,6 +182,13 @@ class Story:
                 self._run_until(partial(self._is_unready, host), limit_s=RESUME_S / 2)
                 if not self._is_unready(host):
                     self.problems.append(f"{host} is cut off, and ready")
+
+    def _wait_for_results(self, since_s):
+        """The time for which the producers themselves wait does not count."""
+        producers = self._producers
+        self._run_until(lambda: not producers.left_count)
+        left_s = max(since_s, producers.delivered_s) + RESUME_S - self._network.now_s
+        self._run_until(lambda: not self._differences(), limit_s=left_s)
 
     def _needs_no_cut_broker(self, host):
         needed = self._simulation.workers[host].reach._needed
