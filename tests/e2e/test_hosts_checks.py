@@ -9,12 +9,13 @@ import pytest
 
 from tests.e2e.hosts.app import PARTITIONS, WINDOW_MS
 from tests.e2e.hosts.checker import Row, batch_results, differences
-from tests.e2e.hosts.faults import link_problems
+from tests.e2e.hosts.faults import Harm, link_problems
 from tests.e2e.hosts.isolation import OWN_MACHINE, ROOT
 from tests.e2e.hosts.load import KEYS, SentOrder, orders_with
 from tests.e2e.hosts.outcome import Outcome
 from tests.e2e.hosts.pauses import Arrivals, longest_pauses, waits
-from tests.e2e.hosts.reports import Finding
+from tests.e2e.hosts.probe_checks import describe_probes, probe_problems
+from tests.e2e.hosts.reports import Finding, Probes
 from tests.e2e.kill.network import RoutedNetwork, has_namespaces
 
 ORDERS = [order for number in range(6) for order in orders_with(number, number * WINDOW_MS // 2)]
@@ -81,6 +82,16 @@ def test_doctor_must_name_a_cut_link_and_not_advise_a_start():
     assert list(link_problems(1, 3, [link])) == []
     assert len(list(link_problems(1, 2, [link]))) == 1
     assert len(list(link_problems(1, 3, [behind]))) == 2
+
+
+def test_a_worker_that_is_cut_off_must_say_so_and_give_up_its_tasks():
+    harm = Harm("worker 11 is cut off", 11, must_give_up_tasks=True)
+    ready = [(0, Probes(is_alive=True, is_ready=True, tasks=frozenset({"0_0"})))]
+    making_way = [*ready, (20, Probes(is_alive=True, is_ready=False, tasks=frozenset()))]
+    assert len(list(probe_problems(11, ready, harm))) == 2
+    assert list(probe_problems(11, making_way, harm)) == []
+    assert list(probe_problems(12, making_way, harm)) == ["worker 12 is not ready"]
+    assert describe_probes(11, making_way) == "worker 11: alive, not ready, no tasks at 20 s"
 
 
 @pytest.mark.skipif(not has_namespaces(), reason="needs root on Linux")

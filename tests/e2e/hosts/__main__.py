@@ -65,7 +65,13 @@ def _options() -> argparse.Namespace:
 def _run_all(options: argparse.Namespace) -> Iterator[tuple[Outcome, Path]]:
     """Each outcome with the folder of its logs, as soon as it is there."""
     waiting, running = deque(options.faults), dict[Process, tuple[str, Path]]()
+
+    def remove_logs_of_interrupted_faults() -> None:
+        for _, logs in running.values():
+            shutil.rmtree(logs)
+
     with ExitStack() as stack:
+        stack.callback(remove_logs_of_interrupted_faults)
         while waiting or running:
             while waiting and len(running) < options.jobs:
                 fault = waiting.popleft()

@@ -48,9 +48,9 @@ def _some_worker(deployment: Deployment) -> int:
 
 def host_vanishes(deployment: Deployment) -> Harm:
     """The broker leads a partition of the input that the worker reads, so no other worker sees it fail."""
-    broker = _other_broker(deployment)
-    partition = next(one for one, leader in deployment.input_leaders().items() if leader == broker)
-    worker = deployment.input_readers()[partition]
+    leaders, preferred = deployment.input_leaders(), _other_broker(deployment)
+    partition = max(leaders, key=lambda one: leaders[one] == preferred)
+    broker, worker = leaders[partition], deployment.input_readers()[partition]
     deployment.vanish(broker, worker)
     return Harm(f"broker {broker} and worker {worker} vanish, which both had orders-{partition}")
 
@@ -90,13 +90,17 @@ def worker_cut_from_broker(choose: Callable[[Deployment], int], deployment: Depl
 def worker_to_broker_lost(deployment: Deployment) -> Harm:
     worker, broker = _some_worker(deployment), _other_broker(deployment)
     deployment.network.cut(worker, broker)
-    return Harm(f"nothing gets from worker {worker} to broker {broker}", worker, True)
+    return Harm(
+        f"nothing gets from worker {worker} to broker {broker}", worker, must_give_up_tasks=True
+    )
 
 
 def broker_to_worker_lost(deployment: Deployment) -> Harm:
     worker, broker = _some_worker(deployment), _other_broker(deployment)
     deployment.network.cut(broker, worker)
-    return Harm(f"nothing gets from broker {broker} to worker {worker}", worker, True)
+    return Harm(
+        f"nothing gets from broker {broker} to worker {worker}", worker, must_give_up_tasks=True
+    )
 
 
 def worker_cut_from_everything(deployment: Deployment) -> Harm:

@@ -22,7 +22,8 @@ from tests.waiting import stretched
 
 LIMIT_S: Final = 150.0
 """Of each wait. A default producer alone may wait a minute, before the app gets its records."""
-WAIT_COUNT: Final = 6
+WAIT_COUNT: Final = 8
+"""A scenario has seven waits, and must start its servers."""
 ROOT: Final = Path(__file__).parents[3]
 DATA: Final = Path("/run")
 OWN_MACHINE: Final = (

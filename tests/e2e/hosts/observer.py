@@ -6,11 +6,13 @@ import logging
 import math
 import threading
 import time
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from operator import itemgetter
 from typing import Final
 
 from tests.conformance.connection import RawConnection
@@ -18,6 +20,7 @@ from tests.e2e.hosts import readers
 from tests.e2e.hosts.deployment import WORKERS, Deployment
 from tests.e2e.hosts.load import Load
 from tests.e2e.hosts.pauses import Arrivals, Wait, waits
+from tests.e2e.hosts.probe_checks import Changes
 from tests.e2e.hosts.reports import Finding, Probes, ask_doctor, ask_probes
 
 READ_INTERVAL_S, PROBE_INTERVAL_S, DOCTOR_INTERVAL_S = 0.5, 1.0, 15.0
@@ -30,7 +33,7 @@ class Observer:
         self._arrivals = Arrivals()
         self._loops: list[Future[None]] = []
         self.load = Load(deployment.bootstrap)
-        self.probes: dict[int, list[tuple[float, Probes]]] = {node: [] for node in WORKERS}
+        self._probes: dict[int, list[tuple[float, Probes]]] = {node: [] for node in WORKERS}
         """Each change in a worker's answers, with its time."""
         self.diagnoses: list[list[Finding]] = []
 
@@ -70,7 +73,18 @@ class Observer:
         return sorted({wait.kind for wait in found if wait.due_s < wait.readable_s == math.inf})
 
     def latest_probes(self, node: int) -> Probes:
-        return self.probes[node][-1][1] if self.probes[node] else Probes(False, False, frozenset())
+        return (
+            self._probes[node][-1][1] if self._probes[node] else Probes(False, False, frozenset())
+        )
+
+    def probes_since(self, start_s: float) -> dict[int, Changes]:
+        """Of each worker that runs."""
+        since = {}
+        for node, changes in self._probes.items():
+            if self._deployment.workers[node].is_running:
+                first = bisect_right(changes, start_s, key=itemgetter(0)) - 1
+                since[node] = [(at_s - start_s, probes) for at_s, probes in changes[first:]]
+        return since
 
     def check_threads(self) -> None:
         """Raise the error of a thread that has failed."""
@@ -81,7 +95,7 @@ class Observer:
         probes = ask_probes(self._deployment, node)
         if probes != self.latest_probes(node):
             log.info("worker %s: %s %s", node, probes, sorted(probes.tasks))
-            self.probes[node].append((time.monotonic(), probes))
+            self._probes[node].append((time.monotonic(), probes))
 
     def _diagnose(self, stop: threading.Event) -> None:
         start_s = time.monotonic()

@@ -15,7 +15,7 @@ from tests.e2e.hosts.deployment import Deployment
 from tests.process import Process
 from tests.waiting import stretched
 
-PROBE_TIMEOUT_S: Final = stretched(5)
+PROBE_TIMEOUT_S: Final = stretched(15)
 
 
 class Probes(NamedTuple):

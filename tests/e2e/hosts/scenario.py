@@ -17,8 +17,8 @@ from tests.e2e.hosts.load import INTERVAL_S
 from tests.e2e.hosts.observer import Observer
 from tests.e2e.hosts.outcome import Outcome
 from tests.e2e.hosts.pauses import longest_pauses
+from tests.e2e.hosts.probe_checks import describe_probes, liveness_problems, probe_problems
 from tests.e2e.hosts.readers import sink_rows
-from tests.e2e.hosts.reports import Probes
 from tests.e2e.kill.load import create_topic
 from tests.e2e.running_worker import read_committed
 from tests.waiting import Deadline
@@ -60,34 +60,46 @@ class _Scenario:
         self._note("at the end", self._wrong_results())
 
     def _run_fault(self) -> None:
-        deployment, observer = self._deployment, self._observer
+        deployment = self._deployment
         log.info("controller %s, coordinator %s", deployment.controller(), deployment.coordinator())
         log.info("leaders %s, readers %s", deployment.input_leaders(), deployment.input_readers())
-        before = {node: observer.latest_probes(node) for node in WORKERS}
         start_s = time.monotonic()
         harm = FAULTS[self._outcome.fault](deployment)
         log.info("FAULT: %s", harm.description)
-        order_count = self._order_count_in(harm.least_s)
-
-        def unmet() -> Iterator[str]:
-            yield from self._awaited(order_count, harm)
-            yield from self._probe_problems(harm, before)
-            yield from self._doctor_problems(harm)
-
-        with observer.diagnosing():
-            self._note("during the fault", self._wait(unmet))
-            self._outcome.stalled = self._stalled_kinds(order_count, harm)
-        self._note("during the fault", self._deaths(start_s))
-        self._outcome.probes = [self._describe_probes(node, start_s) for node in WORKERS]
-        checks = (finding.check for findings in observer.diagnoses for finding in findings)
-        self._outcome.doctor = list(dict.fromkeys(checks)) or ["nothing"]
-
+        with self._observer.diagnosing():
+            self._wait_for_recovery(harm, start_s)
+        self._note_reports(start_s)
         log.info("HEALING")
         deployment.network.heal()
         deployment.start_stopped()
         healed_s = time.monotonic()
         self._note("after healing", self._wait_until_healthy())
         self._measure(harm, start_s=start_s, healed_s=healed_s)
+
+    def _wait_for_recovery(self, harm: Harm, start_s: float) -> None:
+        def unmet() -> Iterator[str]:
+            yield from self._awaited(order_count, harm)
+            for node, changes in self._observer.probes_since(start_s).items():
+                yield from probe_problems(node, changes, harm)
+            if diagnoses := self._observer.diagnoses:
+                yield from harm.doctor_problems(diagnoses[-1])
+            else:
+                yield "doctor has not answered"
+
+        order_count = self._order_count_in(harm.least_s)
+        if not (problems := self._wait(unmet)):
+            # An app may work off its backlog, and then stop again.
+            order_count = self._order_count_in(HEALTHY_S)
+            problems = self._wait(unmet)
+        self._note("during the fault", problems)
+        self._outcome.stalled = self._stalled_kinds(order_count, harm)
+
+    def _note_reports(self, start_s: float) -> None:
+        for node, changes in self._observer.probes_since(start_s).items():
+            self._note("during the fault", liveness_problems(node, changes))
+            self._outcome.probes.append(describe_probes(node, changes))
+        checks = (finding.check for findings in self._observer.diagnoses for finding in findings)
+        self._outcome.doctor = list(dict.fromkeys(checks)) or ["nothing"]
 
     def _measure(self, harm: Harm, *, start_s: float, healed_s: float) -> None:
         during, later = [], []
@@ -140,43 +152,6 @@ class _Scenario:
             yield "the cluster has not acknowledged the producer's orders"
         if kinds := self._stalled_kinds(order_count, harm):
             yield f"these results have not come: {', '.join(kinds)}"
-
-    def _probe_problems(self, harm: Harm, before: dict[int, Probes]) -> Iterator[str]:
-        for node, worker in self._deployment.workers.items():
-            probes = self._observer.latest_probes(node)
-            if harm.stops_everything:
-                if probes.tasks != before[node].tasks:
-                    yield f"worker {node} has not kept its tasks"
-            elif node == harm.unready_worker:
-                if probes.is_ready:
-                    yield f"worker {node} says that it is ready"
-                if probes.tasks and harm.must_give_up_tasks:
-                    yield f"worker {node} has not given up its tasks"
-            elif worker.is_running and not probes.is_ready:
-                yield f"worker {node} is not ready"
-
-    def _doctor_problems(self, harm: Harm) -> Iterator[str]:
-        if not self._observer.diagnoses:
-            yield "doctor has not answered"
-        else:
-            yield from harm.doctor_problems(self._observer.diagnoses[-1])
-
-    def _deaths(self, start_s: float) -> Iterator[str]:
-        """A restart does not mend the network, so a worker must not ask for one."""
-        for node, worker in self._deployment.workers.items():
-            changes = self._observer.probes[node]
-            if worker.is_running and any(at_s > start_s and not p.is_alive for at_s, p in changes):
-                yield f"worker {node} has failed its liveness probe"
-
-    def _describe_probes(self, node: int, start_s: float) -> str:
-        if not self._deployment.workers[node].is_running:
-            return f"{node}: gone"
-        texts, last = [], "alive, ready"
-        for at_s, probes in self._observer.probes[node]:
-            if at_s > start_s and str(probes) != last:
-                last = str(probes)
-                texts.append(f"{last} at {at_s - start_s:.0f} s")
-        return f"{node}: {' → '.join(texts) or last}"
 
     def _wrong_results(self) -> Iterator[str]:
         """Read all results again, with librdkafka."""
