@@ -12,6 +12,7 @@ import logging
 import socket
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
@@ -25,6 +26,8 @@ ACCEPTED_AT_ONCE: Final = 4
 PAUSE_SECONDS: Final = 0.1
 """How long to stop accepting when the system is out of resources."""
 LINE_EVERY_SECONDS: Final = 60.0
+VANISHED_S: Final = 60
+"""A client whose machine acknowledges nothing for so long is gone. Linux would wait for two hours."""
 NOT_HERE: Final = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
 """`localhost` may have an address of IPv6 where IPv6 is off."""
 
@@ -192,13 +195,30 @@ class Listener:
             self._refused_count, self._next_line_s = 0, now_s + LINE_EVERY_SECONDS
 
 
+def _notice_vanished_clients(listening: socket.socket) -> None:
+    """Accepted sockets inherit these options.
+
+    Probes find a client that has vanished while idle. They rest while a response is unacknowledged.
+    """
+    listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    options = {
+        "TCP_KEEPIDLE": VANISHED_S // 2,
+        "TCP_KEEPINTVL": VANISHED_S // 6,
+        "TCP_KEEPCNT": 3,
+        "TCP_USER_TIMEOUT": VANISHED_S * 1000,
+    }
+    for name, value in options.items():
+        if hasattr(socket, name):
+            with suppress(OSError):  # Some sandboxes know the name, but not the option.
+                listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
 def _bound(family: int, address: tuple[object, ...]) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         sock.setblocking(False)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # Accepted sockets inherit keepalive, which detects clients that vanish silently.
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        _notice_vanished_clients(sock)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         refuse_taken(family, address)

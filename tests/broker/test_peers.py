@@ -7,12 +7,17 @@ import random
 import socket
 import struct
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from functools import partial
+from typing import Any
 from unittest.mock import Mock, patch
 
 import pytest
 
-from flowlog.broker.peers import SMALL_BYTES, Address, Peer, PeerError, _Link
+from flowlog.broker import peers
+from flowlog.broker.listener import _bound
+from flowlog.broker.peers import SMALL_BYTES, Address, Dialer, Peer, PeerError, _Link
+from flowlog.broker.reachability import Reachability
 
 pytestmark = pytest.mark.anyio
 
@@ -158,3 +163,81 @@ async def test_each_follow_up_has_the_whole_timeout() -> None:
         on_timeout(*arguments)
     with pytest.raises(TimeoutError):
         await exchange
+
+
+@asynccontextmanager
+async def forgetful_node() -> AsyncIterator[tuple[Address, Callable[[], None]]]:
+    """A node that echoes, and a function after which only new connections are answered."""
+    open_now: list[asyncio.StreamWriter] = []
+    forgotten: list[asyncio.StreamWriter] = []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        open_now.append(writer)
+        with closing(writer), suppress(EOFError, OSError):
+            while True:
+                request = await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
+                if writer not in forgotten:
+                    writer.write(struct.pack(">i", 4) + request[4:8])
+
+    async with asyncio.TaskGroup() as tasks:
+
+        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            tasks.create_task(serve(reader, writer))
+
+        async with await asyncio.start_server(accept, "127.0.0.1") as server:
+            yield Address(*server.sockets[0].getsockname()), lambda: forgotten.extend(open_now)
+
+
+@pytest.mark.parametrize("was_heard_just_now", [False, True])
+async def test_one_timeout_renews_the_other_connections_to_that_node(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, was_heard_just_now: bool
+) -> None:
+    monkeypatch.setattr(peers, "HEARD_S", 600 if was_heard_just_now else -1)
+    reachability = Reachability()
+    reachability.node_at = lambda _: 7
+    dialer = Dialer(reachability=reachability)
+
+    async def call(peer: Peer, timeout_s: float = 60) -> None:
+        await peer.exchange(API_VERSIONS, 0, b"", timeout_s=timeout_s)
+
+    async with forgetful_node() as (address, forget), AsyncExitStack() as stack:
+        first, idle, fetching, writing = all_peers = [
+            stack.enter_context(
+                closing(Peer(address, name, dialer, may_interrupt=name == "fetching"))
+            )
+            for name in ("first", "idle", "fetching", "writing")
+        ]
+        for peer in all_peers:
+            await call(peer)
+        assert not reachability.failures()
+        forget()
+        fetch, write = (asyncio.create_task(call(peer)) for peer in (fetching, writing))
+        with pytest.raises(PeerError):
+            await call(first, 0.05)
+        assert caplog.messages == [
+            f"node 7 at {address} does not answer first: no response in 0.05 s"
+        ]
+        assert list(reachability.failures()) == [address]
+        await call(first if was_heard_just_now else idle)
+        assert not reachability.failures()
+        assert (fetch.done(), write.done()) == (not was_heard_just_now, False)
+        for task in fetch, write:
+            task.cancel()
+        await asyncio.gather(fetch, write, return_exceptions=True)
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="needs Linux")
+async def test_both_ends_of_a_connection_probe_it_and_give_up_within_a_minute() -> None:
+    def limits_s(sock: Any) -> tuple[int, int]:
+        assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        option = partial(sock.getsockopt, socket.IPPROTO_TCP)
+        return option(socket.TCP_KEEPIDLE), option(socket.TCP_USER_TIMEOUT) // 1000
+
+    with _bound(socket.AF_INET, ("127.0.0.1", 0)) as listening:
+        listening.listen()
+        loop = asyncio.get_running_loop()
+        transport, _ = await loop.create_connection(_Link, *listening.getsockname())
+        accepted, _ = await loop.sock_accept(listening)
+        with accepted, closing(transport):
+            assert limits_s(transport.get_extra_info("socket")) == (2, 5)
+            assert limits_s(accepted) == (30, 60)
