@@ -83,6 +83,8 @@ _HINTS: Final[Mapping[str, str]] = {
     "TOPIC_ALREADY_EXISTS": "choose another name, or change the existing one",
     "POLICY_VIOLATION": "the cluster's policy refuses this",
     "RECORD_TOO_LARGE": "raise max.message.bytes of the topic and message.max.bytes (-X)",
+    "INVALID_TIMESTAMP": "check the clocks of this machine and the broker. If the time is right,"
+    " change the topic's message.timestamp.after.max.ms or message.timestamp.before.max.ms",
     "INVALID_REPLICATION_FACTOR": "the replication factor exceeds the number of brokers",
     "UNSUPPORTED_FEATURE": "this broker does not offer the request that the command needs",
     "UNSUPPORTED_VERSION": "this broker does not offer the request that the command needs",

@@ -417,11 +417,12 @@ class DirectSender:
             self._failure = error
         if self._failure is None:
             is_redone = self._is_limit(error) or producer_rules.is_redone(error.code)
-            self._failure = (
-                CommitRefusedError(str(error))
-                if is_redone
-                else SendError(str(error), is_denial=error.code == NOT_ALLOWED)
-            )
+            if is_redone:
+                self._failure = CommitRefusedError(str(error))
+            elif isinstance(error, DeliveryError) and error.code != NOT_ALLOWED:
+                self._failure = self._limits.final_error(error.topic, error.code, str(error))
+            else:
+                self._failure = SendError(str(error), is_denial=error.code == NOT_ALLOWED)
         raise self._failure from None
 
     def _is_limit(self, error: ClientError) -> bool:

@@ -12,8 +12,8 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -66,6 +66,10 @@ _SETTINGS: Final = {
 _CALL_S: Final = 5.0
 STUCK_S: Final = 2 * _CALL_S
 _RETRY_PAUSE_S: Final = 0.1
+RESEND_PAUSE_MS: Final = 500
+"""A transactional producer's `retry.backoff.ms`. It is long, so that few commits take as long."""
+_JITTER: Final = 0.2
+"""librdkafka shortens such a pause by up to this share."""
 
 
 class KafkaSender:
@@ -332,7 +336,9 @@ class KafkaSender:
         if producer_rules.is_redone(code_of(error)) or error.retriable():
             self._is_broken = self._is_broken or error.fatal()
             raise CommitRefusedError(text)
-        raise SendError(text, is_denial=code_of(error) == NOT_ALLOWED)
+        if code_of(error) == NOT_ALLOWED:
+            raise SendError(text, is_denial=True)
+        raise self._limits.final_error(topic, error.name(), text)
 
     def _forget_errors(self) -> None:
         """Clear the errors, and record the limits of topics that rejected records."""
@@ -369,6 +375,9 @@ class TransactionalSender(KafkaSender):
         self._ration, self._throttles = QuotaRation(), deque[Any](maxlen=1)
         self._is_stopping = is_stopping
         self._addresses = AddressWatch(settings)
+        self._resend_s = _shortest_resend_pause_s(settings)
+        self._has_strays = False
+        """Whether a request of this producer's last transaction may still arrive."""
         super().__init__(settings)
 
     def commit(self, offsets: Sequence[Committed], member: Any, give_up: GiveUp) -> bool:
@@ -379,10 +388,24 @@ class TransactionalSender(KafkaSender):
         for entries in commit_requests(offsets):
             if not self._call(partial(self._send_offsets, entries, member), give_up):
                 return False
-        if not self._call(lambda: self._producer.commit_transaction(_CALL_S), give_up):
-            return False
+        with self._noting_strays():
+            if not self._call(lambda: self._producer.commit_transaction(_CALL_S), give_up):
+                return False
         self._end()
         return True
+
+    @contextmanager
+    def _noting_strays(self) -> Iterator[None]:
+        """Surround the end of a transaction, to see whether EndTxn may have been sent twice.
+
+        librdkafka keeps its epoch, so a first copy that arrives late would end the next transaction
+        halfway (KAFKA-17754). It does not tell when it repeats a request, but it pauses before that.
+        """
+        started_s = time.perf_counter()
+        try:
+            yield
+        finally:
+            self._has_strays |= time.perf_counter() - started_s >= self._resend_s
 
     def _end(self) -> None:
         self._is_open = False
@@ -433,7 +456,8 @@ class TransactionalSender(KafkaSender):
         from confluent_kafka import KafkaException
 
         try:
-            self._producer.abort_transaction(_CALL_S)
+            with self._noting_strays():
+                self._producer.abort_transaction(_CALL_S)
             self._serve(self._producer.poll, 0)
         except (KafkaException, SystemError, CommitRefusedError) as error:
             log.warning("replacing a failed producer: %s", error)
@@ -449,7 +473,9 @@ class TransactionalSender(KafkaSender):
         own = {
             "batch.size": self._limits.batch_bytes(BATCH_BYTES),
             "throttle_cb": self._throttles.append,
+            "retry.backoff.ms": RESEND_PAUSE_MS,
         }
+        self._has_strays = False
         return _transactional_producer(
             self._settings, self.transactional_id, own, should_give_up=self._is_stopping
         )
@@ -459,6 +485,8 @@ class TransactionalSender(KafkaSender):
 
         if self._is_open:
             return
+        if self._has_strays:  # A new producer has a new epoch, which fences them.
+            self._is_broken = True
         super()._begin()
         try:
             self._producer.begin_transaction()
@@ -487,11 +515,17 @@ class TransactionalSender(KafkaSender):
             self._is_broken |= problem.name() == "INVALID_PRODUCER_ID_MAPPING"
             if not problem.retriable() or problem.txn_requires_abort() or problem.fatal():
                 raise CommitRefusedError(problem.str())
+            self._has_strays = True
             log.warning("commit delayed: %s", problem.str())
             if give_up():
                 return False
             self._note_stall()
             time.sleep(_RETRY_PAUSE_S)
+
+
+def _shortest_resend_pause_s(settings: ClientSettings) -> float:
+    pause_ms = (1 - _JITTER) * settings.number("retry.backoff.ms", RESEND_PAUSE_MS)
+    return min(pause_ms, settings.number("retry.backoff.max.ms", 1_000)) / 1000
 
 
 def end_transaction_of(settings: ClientSettings, transactional_id: str) -> None:

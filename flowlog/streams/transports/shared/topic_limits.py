@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from typing import Final
 
 from flowlog.client.cluster import Cluster
@@ -22,9 +23,12 @@ _BATCH_BYTES: Final = 61
 _RECORD_BYTES: Final = 24  # lengths, offset delta and timestamp delta
 _HEADER_BYTES: Final = 6
 _SLACK_MAX: Final = 5_000
+_CLOCK_SLACK_MAX_MS: Final = 120_000
+"""A topic that still refuses rows so far within its limits has another time than this machine."""
 _TIMES: Final = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
 NO_LIMIT: Final = 2**63 - 1
-_LIMITS: Final = {"MSG_SIZE_TOO_LARGE", "RECORD_TOO_LARGE", "INVALID_TIMESTAMP"}
+_LIMITS: Final = {"MSG_SIZE_TOO_LARGE", "RECORD_TOO_LARGE"}
+_INVALID_TIME: Final = "INVALID_TIMESTAMP"
 _INVALID_BATCH: Final = {"INVALID_RECORD", "_INVALID_DIFFERENT_RECORD"}
 """What is reported instead if a batch has several invalid timestamps, and for a missing key."""
 
@@ -40,7 +44,7 @@ class TopicLimits:
         self._topic = topic
         self._before_ms = before_ms
         self._after_ms = after_ms
-        self._slack = 0
+        self._slack = self._clock_slack_ms = 0
 
     @property
     def batch_bytes(self) -> int:
@@ -51,6 +55,15 @@ class TopicLimits:
     def is_tight(self) -> bool:
         """Whether the margin is so wide that another rejection must have another reason."""
         return self._slack > _SLACK_MAX
+
+    @property
+    def is_tight_in_time(self) -> bool:
+        """Whether the margin in time is so wide that only a wrong clock explains a rejection."""
+        return self._clock_slack_ms > _CLOCK_SLACK_MAX_MS
+
+    @property
+    def limits_time(self) -> bool:
+        return min(self._before_ms, self._after_ms) < NO_LIMIT
 
     def problem(self, row: OutRow) -> Exception | None:
         """Why the topic would reject the row; None if it would accept it."""
@@ -63,13 +76,20 @@ class TopicLimits:
         if size_bytes > self.batch_bytes:
             return RecordTooLargeError(self._topic, size_bytes, key)
         ahead_ms = timestamp_ms - time.time_ns() // 1_000_000
-        if ahead_ms > self._after_ms - self._slack or -ahead_ms > self._before_ms - self._slack:
+        limit_ms = self._after_ms if ahead_ms > 0 else self._before_ms
+        # A row of this moment is never blamed: if that is refused, the clock is wrong.
+        slack_ms = min(max(self._slack, self._clock_slack_ms), limit_ms // 2)
+        if abs(ahead_ms) > limit_ms - slack_ms:
             return RecordTimeError(self._topic, timestamp_ms)
         return None
 
     def tighten(self) -> None:
         """Widen the safety margin after another rejection: sizes and clocks are approximate."""
         self._slack = 2 * self._slack + 100
+
+    def tighten_in_time(self) -> None:
+        """Widen only the margin in time, after a rejection that says nothing about sizes."""
+        self._clock_slack_ms = 4 * self._clock_slack_ms + 100
 
 
 def limits_of(cluster: Cluster, topic: str) -> TopicLimits:
@@ -99,6 +119,8 @@ class KnownLimits:
     def __init__(self, cluster: Cluster) -> None:
         self.refusing: set[str] = set()
         """The topics that have rejected records since `learn`."""
+        self._refusing_times: set[str] = set()
+        """Those of them that have named a timestamp as the reason."""
         self._cluster = cluster
         self._limits: dict[str, TopicLimits] = {}
 
@@ -129,16 +151,36 @@ class KnownLimits:
 
     def note_refusal(self, topic: str, error_name: str) -> bool:
         """Take the error for a batch; return whether a limit may be its reason."""
-        is_tight = topic in self._limits and self._limits[topic].is_tight
-        may_be_limit = error_name in _LIMITS or (error_name in _INVALID_BATCH and not is_tight)
+        limits = self._limits.get(topic)
+        if error_name == _INVALID_TIME:
+            if may_be_limit := not (limits and limits.is_tight_in_time):
+                self._refusing_times.add(topic)
+        else:
+            is_tight = limits is not None and limits.is_tight
+            may_be_limit = error_name in _LIMITS or (error_name in _INVALID_BATCH and not is_tight)
         if may_be_limit:
             self.refusing.add(topic)
         return may_be_limit
 
+    def final_error(self, topic: str, error_name: str, text: str) -> SendError:
+        """The error for a batch that is refused for good, although each row seems to fit."""
+        limits = self._limits.get(topic)
+        may_be_time = error_name in _INVALID_BATCH and limits is not None and limits.limits_time
+        if error_name != _INVALID_TIME and not may_be_time:
+            return SendError(text)
+        now = datetime.fromtimestamp(time.time_ns() // 10**9, UTC)
+        verb = "may differ" if may_be_time else "differs"
+        return SendError(
+            f"{text}. This machine's clock, which says {now:%Y-%m-%d %H:%M:%S} UTC, {verb} from the broker's:"
+            " run NTP on both, and start the worker again"
+        )
+
     def learn(self) -> None:
         """Look up the limits of the refusing topics. Raises `SendError` if the cluster hides them."""
         for topic in list(self.refusing):
-            if topic in self._limits:
+            if topic in self._limits and topic in self._refusing_times:
+                self._limits[topic].tighten_in_time()
+            elif topic in self._limits:
                 self._limits[topic].tighten()
             else:
                 try:
@@ -152,3 +194,4 @@ class KnownLimits:
                     log.warning("the limits of %s are not known yet: %s", topic, error)
                     continue
             self.refusing.discard(topic)
+            self._refusing_times.discard(topic)

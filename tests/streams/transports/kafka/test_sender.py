@@ -48,6 +48,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Mock:
         membership="member",
         time_ns=lambda: NOW_MS * 10**6,
         monotonic=count(0, 10).__next__,
+        perf_counter=lambda: 0.0,
     )
     client.create.return_value = client
     client.flush.return_value = 0
@@ -308,6 +309,45 @@ def test_an_invalid_batch_is_checked_for_timestamps_until_that_cannot_be_the_rea
     report(client, error("INVALID_RECORD"))
     with pytest.raises(SendError):
         commit(sender, client)
+
+
+@pytest.mark.parametrize("name", ["INVALID_TIMESTAMP", "INVALID_RECORD"])
+def test_rows_of_this_moment_that_stay_refused_name_the_clock(
+    sender: KafkaSender, client: Mock, name: str
+) -> None:
+    found = {"max.message.bytes": "10000", "message.timestamp.after.max.ms": "1000"}
+    client.describe.return_value = [SimpleNamespace(name=k, value=v) for k, v in found.items()]
+    for _ in range(7):
+        assert sender.send("out", [ROW]) == []
+        report(client, error(name))
+        with pytest.raises(CommitRefusedError):
+            commit(sender, client)
+        sender.roll_back()
+    assert sender.send("out", [ROW]) == []
+    report(client, error(name))
+    with pytest.raises(SendError, match="clock, which says 1970-01-12 13:46:40 UTC"):
+        commit(sender, client)
+
+
+@pytest.mark.parametrize("end", ["commit", "abort"])
+@pytest.mark.parametrize(
+    ("properties", "took_s", "producer_count"),
+    [({}, 0.39, 1), ({}, 0.4, 2), ({"retry.backoff.ms": "100"}, 0.09, 2)],
+)
+def test_a_producer_that_had_time_to_repeat_its_end_txn_is_replaced(
+    client: Mock, end: str, properties: dict[str, str], took_s: float, producer_count: int
+) -> None:
+    settings = ClientSettings(bootstrap=SETTINGS.bootstrap, properties=properties)
+    sender = TransactionalSender(settings, "app", is_stopping=bool)
+    client.perf_counter = iter([0, took_s, 0, 0]).__next__
+    sender.send("out", [ROW])
+    if end == "commit":
+        assert commit(sender, client)
+    else:
+        sender.roll_back()
+    assert commit(sender, client)
+    sender.send("out", [ROW])
+    assert client.create.call_count == producer_count
 
 
 def test_limits_are_inclusive_and_count_every_part_of_a_row() -> None:
