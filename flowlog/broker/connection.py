@@ -36,6 +36,7 @@ from flowlog.broker.backup_holds import WRITES
 from flowlog.broker.handlers.api_versions import unknown_api_versions_body
 from flowlog.broker.handlers.common import throttling
 from flowlog.broker.handlers.common.context import Client, ClientListener, RequestContext, Services
+from flowlog.broker.handlers.common.leader_hints import LIBRDKAFKA
 from flowlog.broker.handlers.common.listener_apis import HANDSHAKE, is_served_on
 from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
 from flowlog.broker.handlers.incremental_alter_configs import is_only_for_loggers
@@ -81,7 +82,10 @@ API_VERSIONS: Final = 18
 WHILE_JOINING: Final = HANDSHAKE | {1, 2}
 """Fetch and ListOffsets: other nodes replicate the metadata and partitions."""
 LOOKUPS: Final = frozenset({3, 10})
-"""Metadata and FindCoordinator, which a client sends to any broker that it is connected to."""
+"""Metadata and FindCoordinator, for which librdkafka opens no connection while it has one.
+
+So a broker that is cut off hangs up after its answer. Other clients go by the answer alone.
+"""
 SHORT_FETCH_BYTES: Final = 512
 """Such a Fetch names few partitions, and does not queue behind long ones."""
 PRODUCE: Final = 0
@@ -610,8 +614,9 @@ class Connection(asyncio.BufferedProtocol):
         if is_outdated and not (api.is_for_nodes or api.key in WHILE_JOINING):
             self._transport.abort()  # Clients retry, here or on another broker.
             return True
-        if api.key in LOOKUPS and services.cluster.sends_clients_away:
-            self._loop.call_soon(self.drain)  # After the answer, the client asks another broker.
+        is_lookup_of_librdkafka = api.key in LOOKUPS and self.client.software.startswith(LIBRDKAFKA)
+        if is_lookup_of_librdkafka and services.cluster.sends_clients_away:
+            self._loop.call_soon(self.drain)
         if api.key not in FORWARDED or services.cluster.quorum.is_active:
             return False
         if is_only_for_loggers(frame):

@@ -35,6 +35,7 @@ from .workload import PRODUCE
 
 FETCH, LIST_OFFSETS, OFFSET_COMMIT, OFFSET_FETCH = (1, 11), (2, 5), (8, 7), (9, 5)
 JOIN, HEARTBEAT, SYNC, LIST_GROUPS, INIT_PRODUCER = (11, 3), (12, 3), (14, 3), (16, 2), (22, 1)
+API_VERSIONS: Final = (18, 3)
 SESSION_MS: Final = 10_000
 SMALL_TOPICS: Final = {
     "offsets.topic.num.partitions": "3",
@@ -198,20 +199,24 @@ def a_broker_that_is_cut_off_sends_its_clients_away() -> None:
             assert len(scene.metadata().brokers) == 3
 
 
-def a_broker_that_is_cut_off_hangs_up_after_a_lookup() -> None:
-    async def ask_twice() -> bool:
-        """Whether a second request finds the connection open."""
+def a_broker_that_is_cut_off_hangs_up_on_librdkafka() -> None:
+    async def stays_open(software: str) -> bool:
+        hello = messages.api_versions.ApiVersionsRequest(
+            client_software_name=software, client_software_version="1"
+        )
         request = messages.metadata.MetadataRequest(topics=())
         with closing(Peer(address_of(scene.broker.node_id), "client")) as peer:
+            await peer.call(*API_VERSIONS, hello, timeout_s=LONG_S)
             await peer.call(*METADATA, request, timeout_s=LONG_S)
             await asyncio.sleep(1)
             return peer._link is not None and not peer._link.transport.is_closing()
 
     with scene_of() as scene:
-        assert scene.site.result_of(ask_twice())
+        assert scene.site.result_of(stays_open("librdkafka"))
         scene.cut()
         scene.world.run(LONG_S)
-        assert not scene.site.result_of(ask_twice())
+        assert not scene.site.result_of(stays_open("librdkafka"))
+        assert scene.site.result_of(stays_open("flowlog")), "it asks for Metadata to connect"
 
 
 def requests_that_wait_on_a_broker_fail_when_it_is_cut_off() -> None:
@@ -307,7 +312,7 @@ def members_outlast_the_loss_of_the_whole_quorum() -> None:
 
 STORIES: Final = (
     a_broker_that_is_cut_off_sends_its_clients_away,
-    a_broker_that_is_cut_off_hangs_up_after_a_lookup,
+    a_broker_that_is_cut_off_hangs_up_on_librdkafka,
     requests_that_wait_on_a_broker_fail_when_it_is_cut_off,
     a_deposed_coordinator_never_gives_an_old_offset,
     heartbeats_alone_do_not_end_the_doubt,
