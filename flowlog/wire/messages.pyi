@@ -1127,7 +1127,8 @@ class describe_cluster:
             endpoint_type: int
             include_fenced_brokers: bool
             include_flowlog_version: bool
-            def __init__(self, *, include_cluster_authorized_operations: bool = ..., endpoint_type: int = ..., include_fenced_brokers: bool = ..., include_flowlog_version: bool = ...) -> None: ...
+            include_links: bool
+            def __init__(self, *, include_cluster_authorized_operations: bool = ..., endpoint_type: int = ..., include_fenced_brokers: bool = ..., include_flowlog_version: bool = ..., include_links: bool = ...) -> None: ...
     class response:
         class DescribeClusterBroker:
             broker_id: int
@@ -1146,7 +1147,8 @@ class describe_cluster:
             brokers: Sequence[describe_cluster.response.DescribeClusterBroker]
             cluster_authorized_operations: int
             flowlog_version: str
-            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., error_message: str | None = ..., endpoint_type: int = ..., cluster_id: str = ..., controller_id: int = ..., brokers: Sequence[describe_cluster.response.DescribeClusterBroker] = ..., cluster_authorized_operations: int = ..., flowlog_version: str = ...) -> None: ...
+            links: Bytes
+            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., error_message: str | None = ..., endpoint_type: int = ..., cluster_id: str = ..., controller_id: int = ..., brokers: Sequence[describe_cluster.response.DescribeClusterBroker] = ..., cluster_authorized_operations: int = ..., flowlog_version: str = ..., links: Bytes = ...) -> None: ...
     DescribeClusterRequest = describe_cluster.request.DescribeClusterRequest
     DescribeClusterBroker = describe_cluster.response.DescribeClusterBroker
     DescribeClusterResponse = describe_cluster.response.DescribeClusterResponse

@@ -170,8 +170,14 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
         _own("stalled", "bytes", 27_001, b""),
         _own("tiers", "bytes", 27_002, b""),
     ),
-    "DescribeClusterRequest": (_own("include_flowlog_version", "bool", 27_000, False),),
-    "DescribeClusterResponse": (_own("flowlog_version", "string", 27_000, ""),),
+    "DescribeClusterRequest": (
+        _own("include_flowlog_version", "bool", 27_000, False),
+        _own("include_links", "bool", 27_001, False),
+    ),
+    "DescribeClusterResponse": (
+        _own("flowlog_version", "string", 27_000, ""),
+        _own("links", "bytes", 27_001, b""),
+    ),
     "VoteRequest": (_own("include_flowlog_cluster_id", "bool", 27_000, False),),
     "VoteResponse": (
         _own("flowlog_cluster_id", "string", 27_000, ""),
@@ -180,7 +186,7 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
 }
 """flowlog's own tagged fields, by struct, with its API if the name is common. Kafka's tags start at 0.
 
-See `unread`, `set_aside`, `stalled`, `tiers`, `backup`, `client.admin.broker_versions` and `broker.raft.founding`.
+See `unread`, `set_aside`, `stalled`, `links`, `tiers`, `backup`, `client.admin.broker_versions` and `broker.raft.founding`.
 """
 
 

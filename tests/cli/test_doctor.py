@@ -37,6 +37,7 @@ from flowlog.client.admin.cluster_admin import (
     QuorumMember,
     QuorumState,
 )
+from flowlog.client.admin.cut_links import Links
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.client.wire_client import WireClient
@@ -54,6 +55,7 @@ from flowlog.streams.activity.report import (
 )
 from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerActivity, summarize
 from flowlog.testing.broker_process import BrokerProcess
+from flowlog.wire.links import BrokerLinks
 from tests.broker.security.secured import Keys
 from tests.console.world import broker_with_set_aside_records
 from tests.e2e.running_worker import RunningWorker, producing
@@ -260,6 +262,7 @@ def test_problems_of_the_cluster_are_grouped_and_judged_by_its_own_clock(monkeyp
     partitions.append(PartitionState("b", 0, None, (3,), (3,)))
     state = ClusterState("id", QuorumState(1, 1, 5, members), brokers, tuple(partitions), ())
     monkeypatch.setattr(cluster_checks.ClusterAdmin, "describe", lambda admin: state)
+    monkeypatch.setattr(cluster_checks.ClusterAdmin, "links", lambda *_: Links(frozenset({1, 2})))
     monkeypatch.setattr(cluster_checks.ClusterAdmin, "set_aside_on", lambda admin, broker: [])
     monkeypatch.setattr(cluster_checks.ClusterAdmin, "tiering_problems_on", lambda *_: [])
     findings = cluster_checks.check_health(SimpleNamespace(settings=ClientSettings()))
@@ -269,6 +272,25 @@ def test_problems_of_the_cluster_are_grouped_and_judged_by_its_own_clock(monkeyp
         "clock": "warning",
     }
     assert "a-4 and 2 more (not in sync: 3)" in found["under-replicated"].message
+
+
+@pytest.mark.parametrize(
+    ("running", "silent", "kinds"),
+    [
+        pytest.param({1, 2, 3}, (1,), ["link-cut", "offline"], id="behind a cut link"),
+        pytest.param({3}, (1, 2), ["cut-off", "offline"], id="the others are silent for all"),
+        pytest.param({1, 2}, None, ["voter-away", "broker-away", "offline"], id="down"),
+    ],
+)
+def test_only_a_broker_that_is_down_is_to_be_started(running, silent, kinds):
+    members = [QuorumMember(node, True, 5, 0 if node == 3 else 99_000, 0, None) for node in (1, 3)]
+    brokers = tuple(Broker(node, Address("host", node), None, node == 3) for node in (1, 2, 3))
+    offline = (PartitionState("b", 0, None, (3,), (3,)),)
+    state = ClusterState("id", QuorumState(1, 1, 5, tuple(members)), brokers, offline, ())
+    report = BrokerLinks(3, silent, True) if silent else BrokerLinks(1, (3,), False)
+    problems = state.problems(0, Links(frozenset(running), (report,)))
+    assert [problem.problem for problem in problems] == kinds
+    assert ("start 3" in problems[-1].detail) == (3 not in running)
 
 
 def test_records_that_are_set_aside_fail_as_in_cluster_health(doctor, run, tmp_path):

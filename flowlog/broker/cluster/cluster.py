@@ -55,6 +55,7 @@ from flowlog.broker.storage.folder_stamp import RENEW_S, FolderStamp
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.errors import FlowlogError, KafkaError, StorageError
 from flowlog.wire import messages
+from flowlog.wire.links import BrokerLinks
 
 from .active_controller import ActiveController
 from .controller import ClusterController
@@ -62,6 +63,7 @@ from .isr_keeper import IsrKeeper
 from .leader_check import confirm_leadership
 from .leader_search import LeaderSearch
 from .lease import Lease
+from .link_watch import call_failed_nodes
 from .membership import Membership
 from .principals import encode_host, encode_principal
 from .voter_changes import VoterChanges
@@ -227,6 +229,13 @@ class Cluster:
         known = (*self.quorum.addresses.items(), *brokers)
         return next((node for node, at in known if at == address), None)
 
+    def links(self) -> BrokerLinks:
+        """Whom this broker cannot reach. A node that refuses connections is down, not cut off."""
+        failures = self.quorum.reachability.failures()
+        nodes = {self.node_at(at) for at, failure in failures.items() if not failure.is_refused}
+        silent = tuple(sorted(node for node in nodes if node is not None))
+        return BrokerLinks(self.quorum.node_id, silent, self.sends_clients_away)
+
     async def run(self) -> None:
         """Be part of the cluster until cancelled."""
         try:
@@ -239,6 +248,7 @@ class Cluster:
                 tasks.start_soon(retrying, self._monitor_brokers)
                 tasks.start_soon(self._stop_on_storage_failure)
                 tasks.start_soon(retrying, self._renew_stamp)
+                tasks.start_soon(retrying, call_failed_nodes, self.quorum, self.dialer)
         finally:
             for connection in (self._forwarding, self._heartbeats, self._proposals):
                 connection.close()

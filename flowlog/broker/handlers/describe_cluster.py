@@ -1,7 +1,8 @@
 """DescribeCluster (API key 60): the cluster's id, its brokers and its controller.
 
 Versions 0-2. v1 adds the kind of endpoint (only brokers are served here), v2 fenced brokers.
-A tagged field of our own asks for this broker's version; see `client.admin.broker_versions`.
+Tagged fields of our own ask for this broker's version and links; see `broker_versions` and
+`cut_links` in `client.admin`. A broker that is cut off counts itself as fenced.
 Source: DescribeClusterRequest.json in apache/kafka; KIP-700, KIP-919.
 """
 
@@ -10,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
+import msgspec
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.version import __version__
@@ -45,16 +47,21 @@ def handle(request: Any, context: RequestContext) -> Any:
         else NOT_REQUESTED,
         brokers=tuple(_brokers(context, with_fenced=request.include_fenced_brokers)),
         flowlog_version=__version__ if request.include_flowlog_version else "",
+        links=msgspec.json.encode(services.cluster.links())
+        if request.include_links and services.cluster is not None
+        else b"",
     )
 
 
 def _brokers(context: RequestContext, *, with_fenced: bool) -> Iterator[Any]:
     row = messages.describe_cluster.DescribeClusterBroker
+    listed = set()
     for node_id, host, port, rack in context.broker_addresses():
+        listed.add(node_id)
         yield row(broker_id=node_id, host=host, port=port, rack=rack)
     if with_fenced:
         for _, broker in sorted(context.services.metadata.brokers.items()):
-            if broker.is_fenced and (address := context.registered_address(broker)):
+            if broker.node_id not in listed and (address := context.registered_address(broker)):
                 yield row(
                     broker_id=broker.node_id,
                     host=address[0],

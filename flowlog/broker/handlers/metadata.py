@@ -14,6 +14,7 @@ from collections.abc import Awaitable
 from functools import partial
 from typing import Any, Final
 
+import anyio
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import INTERNAL_TOPICS, METADATA_TOPIC, NewTopic, check_name
@@ -32,14 +33,23 @@ API_KEY: Final = 3
 VERSIONS: Final = (0, 13)
 LISTENER_NOT_FOUND_SINCE: Final = 6
 BY_ID_SINCE: Final = 12
+CUT_OFF_DELAY_S: Final = 1.0
+"""Longer than flowlog's client waits before it also asks another broker, and then stays there."""
 
 
 def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
     if context.version < BY_ID_SINCE and any(topic.name is None for topic in request.topics or ()):
         return _all_refused(request)
+    if context.sends_clients_away and (request.topics is None or request.topics):
+        return _answer_late(request, context)
     missing = topics_to_create(request, context)
     if missing:
         return _create_then_answer(missing, request, context)
+    return _answer(request, context, {})
+
+
+async def _answer_late(request: Any, context: RequestContext) -> Any:
+    await anyio.sleep(CUT_OFF_DELAY_S)
     return _answer(request, context, {})
 
 

@@ -119,7 +119,8 @@ def info_command() -> None:
     chosen = options.current()
     with _admin(chosen) as admin:
         state = admin.describe()
-    document = _info(state)
+        links = admin.links(state.brokers)
+    document = _info(state, state.problems(SystemClock().now_ms(), links))
     tables = [("brokers", BROKER_COLUMNS), ("moves", MOVE_COLUMNS), ("problems", PROBLEM_COLUMNS)]
     sections = [
         table_section(chosen, title, columns, document[title])
@@ -137,10 +138,9 @@ def info_command() -> None:
     emit_document(chosen, document, sections, summary=summary)
 
 
-def _info(state: ClusterState) -> dict[str, Any]:
+def _info(state: ClusterState, problems: Sequence[Problem]) -> dict[str, Any]:
     leads = Counter(partition.leader for partition in state.partitions)
     replicas = Counter(node for partition in state.partitions for node in partition.replicas)
-    problems = state.problems(SystemClock().now_ms())
     kinds = Counter(problem.problem for problem in problems)
     return {
         "cluster_id": state.cluster_id,

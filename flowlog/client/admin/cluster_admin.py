@@ -5,7 +5,6 @@ It also finds the problems that `flowlog cluster health` reports.
 
 from __future__ import annotations
 
-import functools
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -16,7 +15,7 @@ from uuid import UUID
 from kio.schema.errors import ErrorCode
 
 from flowlog.client.configs import Changes, ResourceKind, alter_request
-from flowlog.client.direct.brokers import ANY
+from flowlog.client.direct.brokers import ANY, Target
 from flowlog.client.direct.rows import checking, grouped, topic_rows
 from flowlog.client.errors import TIMED_OUT, ClientError, UnreachableError, is_transient, refusal
 from flowlog.client.mismatch import probe
@@ -24,7 +23,9 @@ from flowlog.client.permissions import Permission
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.client.wire_client import WireClient
 from flowlog.wire import messages
+from flowlog.wire.links import BrokerLinks
 
+from .cut_links import Links, ask_for_links, report_in
 from .log_dirs import broker_tiers, describe_log_dirs, stalled_replicas
 from .placement import Replicas, TopicPartition
 
@@ -78,8 +79,8 @@ class Problem(NamedTuple):
     """A problem that keeps a cluster from being healthy."""
 
     problem: str
-    """no-controller, voter-away, broker-away, offline, under-replicated, unreachable, set-aside
-    or move-stalled."""
+    """link-cut, cut-off, no-controller, voter-away, broker-away, offline, under-replicated,
+    unreachable, set-aside or move-stalled."""
     subject: str
     detail: str
 
@@ -115,7 +116,7 @@ class QuorumState(NamedTuple):
             (member.fetched_ms for member in self.members if member.node_id == self.leader), None
         )
 
-    def problems(self, now_ms: int) -> list[Problem]:
+    def problems(self, now_ms: int, behind_cuts: Collection[int] = ()) -> list[Problem]:
         """Voters that have not fetched recently, or that came back with another folder.
 
         `now_ms` counts only if the leader gives no time: this machine's clock may differ from its.
@@ -126,7 +127,7 @@ class QuorumState(NamedTuple):
             node = voter.node_id
             if observers.get(node, 0) > (voter.fetched_ms or 0):
                 details[node] = f"its folder is new: flowlog cluster quorum add {node} --apply"
-            elif voter.is_away(self.time_ms or now_ms):
+            elif voter.is_away(self.time_ms or now_ms) and node not in behind_cuts:
                 details[node] = "it is not fetching the metadata log"
         return [Problem("voter-away", f"node {node}", detail) for node, detail in details.items()]
 
@@ -144,17 +145,29 @@ class ClusterState:
     awaited: Mapping[TopicPartition, Collection[int]] = field(default_factory=dict)
     """By offline partition, the absent brokers that must return or be unregistered."""
 
-    def problems(self, now_ms: int) -> list[Problem]:
-        """The health problems; replicas that a reassignment is adding may be out of sync."""
+    def problems(self, now_ms: int, links: Links | None = None) -> list[Problem]:
+        """The health problems; replicas that a reassignment is adding may be out of sync.
+
+        With `links`, a broker behind a cut link does not count as away.
+        """
+        links = links or Links()
+        cut = links.cut()
+        behind_cuts = {node for pair in cut for node in pair}
+        alone = [
+            one
+            for one in links.reports
+            if one.sends_clients_away and one.node_id not in behind_cuts
+        ]
+        behind_cuts.update(report.node_id for report in alone)
         if self.quorum is None:
             detail = (
                 "a majority of the voters is unavailable: nothing can be created, moved or elected"
             )
             found = [Problem("no-controller", "metadata", detail)]
         else:
-            found = self.quorum.problems(now_ms)
-        found += [self._absence_of(broker) for broker in self.brokers if broker.is_away]
-        running = {broker.node_id for broker in self.brokers if not broker.is_away}
+            found = self.quorum.problems(now_ms, behind_cuts)
+        running = {broker.node_id for broker in self.brokers if not broker.is_away} | behind_cuts
+        found += [self._absence_of(one) for one in self.brokers if one.node_id not in running]
         adding = {(move.topic, move.partition): move.adding for move in self.moves}
         for partition in self.partitions:
             name = f"{partition.topic}-{partition.partition}"
@@ -171,7 +184,21 @@ class ClusterState:
             elif missing := holders - set(partition.in_sync):
                 detail = f"not in sync: {_numbers(missing)}"
                 found.append(Problem("under-replicated", name, detail))
-        return found
+        return [
+            *(self._cut_between(pair, cut[pair]) for pair in cut),
+            *map(_cut_off, alone),
+            *found,
+        ]
+
+    def _cut_between(self, pair: tuple[int, int], reporters: Sequence[int]) -> Problem:
+        addresses = {broker.node_id: broker.address for broker in self.brokers}
+        first, second = pair
+        others = {first: second, second: first}
+        detail = "; ".join(
+            f"broker {node} gets no answer from broker {others[node]} at {addresses[others[node]]}"
+            for node in reporters
+        )
+        return Problem("link-cut", f"brokers {first} and {second}", f"both run, but {detail}")
 
     def _absence_of(self, broker: Broker) -> Problem:
         detail = f"at {broker.address}"
@@ -194,15 +221,23 @@ class ClusterAdmin:
         self._wire = WireClient(settings)
         self.timeout_s = settings.timeout_s
         self._timeout_ms = int(self.timeout_s * 1000)
-        self._ask = functools.partial(self._wire.ask, ANY)
+        self._target: Target = ANY
+        """A certain broker, once `describe` has met one that is cut off."""
 
     def close(self) -> None:
         self._wire.close()
 
+    def _ask(self, request: Any, *arguments: Any, **options: Any) -> Any:
+        return self._wire.ask(self._target, request, *arguments, **options)
+
+    def links(self, brokers: Iterable[Broker]) -> Links:
+        """Which of the brokers run, and whom each of them cannot reach."""
+        return ask_for_links(self._wire.settings, {one.node_id: one.address for one in brokers})
+
     def problems(self, now_ms: int, state: ClusterState | None = None) -> list[Problem]:
         """The health problems, including those that only each broker itself can show."""
         state = state or self.describe()
-        found = state.problems(now_ms)
+        found = state.problems(now_ms, self.links(state.brokers))
         for broker in state.brokers:
             if not broker.is_away:
                 try:
@@ -276,18 +311,17 @@ class ClusterAdmin:
 
         A caller that has the `partitions` saves the request for them, which is the largest.
         """
+        self._target = ANY
+        cluster, brokers = self._describe_brokers()
+        if (report := report_in(cluster)) and report.sends_clients_away:
+            self._target = self._best_informed(brokers, report.node_id)
+            cluster, brokers = self._describe_brokers()
         try:
             quorum, moves = self.quorum(), tuple(self.moves())
         except ClientError as error:
             if not (self._wire.has_connected and is_transient(error)):
                 raise
             quorum, moves = None, ()
-        request = messages.describe_cluster.DescribeClusterRequest(include_fenced_brokers=True)
-        cluster = self._ask(request, (0, 2), "describe the cluster", DESCRIBING)
-        brokers = sorted(
-            Broker(row.broker_id, Address(row.host, row.port), row.rack, row.is_fenced)
-            for row in cluster.brokers
-        )
         partitions = self._partitions() if partitions is None else partitions
         return ClusterState(
             cluster_id=cluster.cluster_id,
@@ -298,8 +332,25 @@ class ClusterAdmin:
             awaited=self._awaited(brokers, partitions),
         )
 
+    def _describe_brokers(self) -> tuple[Any, list[Broker]]:
+        m = messages.describe_cluster
+        request = m.DescribeClusterRequest(include_fenced_brokers=True, include_links=True)
+        cluster = self._ask(request, (0, 2), "describe the cluster", DESCRIBING)
+        return cluster, sorted(
+            Broker(row.broker_id, Address(row.host, row.port), row.rack, row.is_fenced)
+            for row in cluster.brokers
+        )
+
+    def _best_informed(self, brokers: Sequence[Broker], cut_off: int) -> Target:
+        """A broker that is in contact with the controller; without one, the one that is cut off."""
+        reports = self.links(brokers).reports
+        node = next((one.node_id for one in reports if not one.sends_clients_away), cut_off)
+        return next((broker.address for broker in brokers if broker.node_id == node), ANY)
+
     def _partitions(self) -> list[PartitionState]:
-        metadata = self._wire.call(ANY, messages.metadata.MetadataRequest(topics=None), (1, 12))
+        metadata = self._wire.call(
+            self._target, messages.metadata.MetadataRequest(topics=None), (1, 12)
+        )
         return sorted(
             PartitionState(
                 topic.name,
@@ -345,7 +396,7 @@ class ClusterAdmin:
         while True:
             request = m.DescribeTopicPartitionsRequest(topics=named, cursor=cursor)
             try:
-                page = self._wire.call(ANY, request, (0, 0))
+                page = self._wire.call(self._target, request, (0, 0))
             except ClientError as error:
                 if error.code == "UNSUPPORTED_VERSION":
                     return
@@ -366,7 +417,7 @@ class ClusterAdmin:
             m.DescribeQuorumRequest(topics=[topic]),
             checking("describe the quorum", DESCRIBING),
         )
-        row = self._wire.call(ANY, request, (0, 2), check).topics[0].partitions[0]
+        row = self._wire.call(self._target, request, (0, 2), check).topics[0].partitions[0]
         members = [(True, state) for state in row.current_voters]
         members += [
             (False, state)
@@ -529,6 +580,13 @@ class ClusterAdmin:
         needs = Permission("AlterConfigs", "cluster"), Permission("AlterConfigs", "topic")
         deleted = [ErrorCode.unknown_topic_or_partition]
         self._ask(alter_request(changes), (0, 1), action, *needs, tolerated=deleted)
+
+
+def _cut_off(report: BrokerLinks) -> Problem:
+    detail = "it runs, but serves no clients, because it has lost contact with the controller"
+    if report.silent:
+        detail += f"; no answer from {_numbers(report.silent)}"
+    return Problem("cut-off", f"broker {report.node_id}", detail)
 
 
 def _known(number: int) -> int | None:

@@ -5,7 +5,7 @@ the clock, hanging transactions.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from typing import Final
@@ -26,6 +26,8 @@ from .findings import NAMES_SHOWN, Finding, guarded, listed
 SKEW_MS: Final = 5_000
 _RETENTION: Final = ("log.retention.ms", "log.retention.bytes", "log.cleanup.policy")
 _REMEDIES: Final = {
+    "link-cut": "check the routes and firewalls between them. They recover once the link is back",
+    "cut-off": "check the machines of the voters, and the network between them and this broker",
     "no-controller": "start the voters that are down",
     "voter-away": "start it: the cluster stops when it loses the majority of its voters",
     "broker-away": "start it. If it is gone for good, move its partitions with flowlog cluster drain",
@@ -35,6 +37,9 @@ _REMEDIES: Final = {
     "remote-storage": "old records may be unreadable, and the disks fill until uploads work again",
     "remote-set-aside": "these records are kept, but not served. Save them with flowlog log dump",
 }
+_BEHIND_A_CUT: Final = dict.fromkeys(
+    ("no-controller", "offline", "under-replicated"), "all brokers run: repair the cut link first"
+)
 
 
 def check_health(cluster: Cluster) -> Iterator[Finding]:
@@ -43,10 +48,12 @@ def check_health(cluster: Cluster) -> Iterator[Finding]:
     before_ms = clock.now_ms()
     with closing(ClusterAdmin(cluster.settings)) as admin:
         state = admin.describe()
-        stalled = admin.stalled_moves(state)
+        stalled, links = admin.stalled_moves(state), admin.links(state.brokers)
     after_ms, cluster_ms = clock.now_ms(), state.quorum.time_ms if state.quorum else None
-    problems = state.problems(after_ms) + stalled
-    yield from _by_kind(problems)
+    problems = state.problems(after_ms, links) + stalled
+    are_all_running = all(broker.node_id in links.running for broker in state.brokers)
+    is_only_cut = are_all_running and bool(links.cut())
+    yield from _by_kind(problems, _REMEDIES | _BEHIND_A_CUT if is_only_cut else _REMEDIES)
     if not problems and state.quorum is not None:
         partitions = plural(len(state.partitions), "partition")
         message = f"node {state.quorum.leader} leads the quorum; {partitions}, all in sync"
@@ -62,14 +69,16 @@ def check_health(cluster: Cluster) -> Iterator[Finding]:
     yield from guarded("remote-storage", partial(_remote_storage, cluster, state.brokers))
 
 
-def _by_kind(found: Sequence[Problem]) -> Iterator[Finding]:
+def _by_kind(
+    found: Sequence[Problem], remedies: Mapping[str, str] = _REMEDIES
+) -> Iterator[Finding]:
     kinds: defaultdict[str, list[Problem]] = defaultdict(list)
     for problem in found:
         kinds[problem.problem].append(problem)
     for kind, problems in kinds.items():
         subjects = list(dict.fromkeys(problem.subject for problem in problems))
         message = f"{kind}: {listed(subjects)} ({problems[0].detail})"
-        yield Finding(kind, "failed", message, _REMEDIES.get(kind, ""), "flowlog cluster health")
+        yield Finding(kind, "failed", message, remedies.get(kind, ""), "flowlog cluster health")
 
 
 def _remote_storage(cluster: Cluster, brokers: Sequence[Broker]) -> Iterator[Finding]:
