@@ -300,6 +300,7 @@ def members_outlast_the_loss_of_the_whole_quorum() -> None:
             other.kill()
         scene.answers_during(LONG_S, heartbeat)
         assert scene.answers_during(3 * SESSION_MS / 1000, heartbeat) == {ErrorCode.not_coordinator}
+        assert scene.find(GROUP_KEY, scene.group) == -1
         assert scene.partition_errors() == {ErrorCode.none}
         assert _first_row(scene.metadata(TOPIC)).leader_id == scene.broker.node_id
         scene.site.start(*scene.others)
