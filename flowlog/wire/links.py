@@ -1,4 +1,7 @@
-"""What a broker knows of its links to the others: JSON in our own tagged field of DescribeCluster."""
+"""What a broker knows of its links to the others.
+
+It is JSON in our own tagged fields of DescribeCluster and BrokerHeartbeat.
+"""
 
 from __future__ import annotations
 

@@ -514,7 +514,8 @@ class broker_heartbeat:
             want_shut_down: bool
             offline_log_dirs: Sequence[UUID | None]
             cordoned_log_dirs: Sequence[UUID | None] | None
-            def __init__(self, *, broker_id: int = ..., broker_epoch: int = ..., current_metadata_offset: int = ..., want_fence: bool = ..., want_shut_down: bool = ..., offline_log_dirs: Sequence[UUID | None] = ..., cordoned_log_dirs: Sequence[UUID | None] | None = ...) -> None: ...
+            links: Bytes
+            def __init__(self, *, broker_id: int = ..., broker_epoch: int = ..., current_metadata_offset: int = ..., want_fence: bool = ..., want_shut_down: bool = ..., offline_log_dirs: Sequence[UUID | None] = ..., cordoned_log_dirs: Sequence[UUID | None] | None = ..., links: Bytes = ...) -> None: ...
     class response:
         class BrokerHeartbeatResponse:
             throttle_time_ms: int

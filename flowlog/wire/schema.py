@@ -178,6 +178,7 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
         _own("flowlog_version", "string", 27_000, ""),
         _own("links", "bytes", 27_001, b""),
     ),
+    "BrokerHeartbeatRequest": (_own("links", "bytes", 27_000, b""),),
     "VoteRequest": (_own("include_flowlog_cluster_id", "bool", 27_000, False),),
     "VoteResponse": (
         _own("flowlog_cluster_id", "string", 27_000, ""),

@@ -24,6 +24,7 @@ from flowlog.broker.background_tasks import retrying
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.tiering_keys import SYSTEM_ENABLE
 from flowlog.broker.controller.brokers import COPIED_EPOCH, PREDECESSOR_SHARE, BrokerSessions, fence
+from flowlog.broker.controller.cut_links import CutLinks
 from flowlog.broker.controller.image import (
     METADATA_VERSION,
     MetadataImage,
@@ -111,6 +112,7 @@ class Cluster:
         """The last epoch in which this node, as the controller, began the brokers' sessions."""
         self._session_ms = config.integer("broker.session.timeout.ms")
         self.sessions = BrokerSessions(self._session_ms)
+        self.cut_links = CutLinks(self.sessions.is_live)
         self.lease = Lease(clock, self._session_ms)
         self.leader_throttle = Throttle("leader", controller.image, config, clock)
         self._clock = clock
@@ -137,6 +139,7 @@ class Cluster:
             directories=directories,
             applied_offset=lambda: quorum.applied,
             wants_fence=lambda: quorum.is_left_behind,
+            links=self.links,
             previous_epoch=COPIED_EPOCH if stamp.is_copy and previous_epoch < 0 else previous_epoch,
         )
         partitions.incarnation_id = self.membership.incarnation_id
@@ -271,6 +274,7 @@ class Cluster:
                 if is_new:
                     self._led_epoch = self.quorum.leader_epoch
                     self.sessions.begin(image, now_ms, predecessor=self.quorum.former_leader_id)
+                    self.cut_links.clear()
                     await self._begin_cluster()
                 if is_new or (quiet := self.sessions.quiet(image, now_ms, QUIET_MS)):
                     quiet = [broker.node_id for broker in image.live_brokers()] if is_new else quiet

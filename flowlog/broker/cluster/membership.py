@@ -13,6 +13,7 @@ from typing import Final
 from uuid import UUID, uuid4
 
 import anyio
+import msgspec
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.clock import Clock
@@ -20,6 +21,7 @@ from flowlog.base.logs import RARELY
 from flowlog.broker.controller.records import BrokerEndpoint, FeatureRange
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
+from flowlog.wire.links import BrokerLinks
 
 from .active_controller import ActiveController
 
@@ -55,6 +57,7 @@ class Membership:
         directories: tuple[UUID, ...],
         applied_offset: Callable[[], int],
         wants_fence: Callable[[], bool],
+        links: Callable[[], BrokerLinks],
         previous_epoch: int = -1,
     ) -> None:
         """`applied_offset` returns how far this broker has applied the metadata (exclusive).
@@ -71,6 +74,8 @@ class Membership:
         self._controller = controller
         self._clock = clock
         self._on_heartbeat = on_heartbeat
+        self._links = links
+        self._is_caught_up = False
         self._rack = rack
         self._features = features
         self._directories = directories
@@ -98,7 +103,7 @@ class Membership:
                 logger.warning("broker %d: %s", self._node_id, error, extra=RARELY)
                 await anyio.sleep(RETRY_S)
                 continue
-            is_eager = self.is_fenced and not self._wants_fence()
+            is_eager = self.is_fenced and not (self._is_caught_up or self._wants_fence())
             await anyio.sleep(CATCH_UP_S if is_eager else max(0, due_s - anyio.current_time()))
 
     async def leave(self) -> None:
@@ -147,13 +152,14 @@ class Membership:
 
     async def _heartbeat(self) -> bool:
         """Send one heartbeat; return whether this broker may shut down."""
-        m = messages.broker_heartbeat
+        m, links = messages.broker_heartbeat, self._links()
         request = m.BrokerHeartbeatRequest(
             broker_id=self._node_id,
             broker_epoch=self.epoch,
             current_metadata_offset=self._applied_offset() - 1,
             want_fence=self._wants_fence(),
             want_shut_down=self._is_stopping,
+            links=msgspec.json.encode(links) if links.silent else b"",
         )
         sent_ms = self._clock.monotonic_ms()
         response = await self._controller.call(
@@ -169,6 +175,7 @@ class Membership:
         if error is not ErrorCode.none:
             raise KafkaError(error)
         self._on_heartbeat(sent_ms)
+        self._is_caught_up = response.is_caught_up
         if self.is_fenced != response.is_fenced:
             self.is_fenced = response.is_fenced
             changed, self._changed = self._changed, anyio.Event()

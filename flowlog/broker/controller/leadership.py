@@ -312,6 +312,15 @@ def _with(image: MetadataImage, node_id: int) -> Iterator[tuple[TopicImage, Part
                 yield topic, partition
 
 
+def can_do_without(image: MetadataImage, node_id: int) -> bool:
+    """Whether each of a broker's partitions has another replica in sync, and enough to take writes."""
+    return all(
+        any(node != node_id for node in partition.isr)
+        and len(partition.replicas) > rules_of(image, topic.name).min_isr
+        for topic, partition in _with(image, node_id)
+    )
+
+
 def leads_any(image: MetadataImage, node_id: int) -> bool:
     """Whether the broker leads a partition."""
     return any(partition.leader == node_id for _, partition in _with(image, node_id))

@@ -389,6 +389,8 @@ def _read(
             return
     is_first = fetched.size_bytes == 0 and not fetched.is_throttled
     end_offset = partition.readable_end(request.isolation_level)
+    if wanted.fetch_offset == end_offset and context.services.cluster is not None:
+        context.services.cluster.check_knows_ends()  # A reader would take the partition for idle.
     if wanted.fetch_offset == end_offset or (room_bytes <= 0 and not is_first):
         return
     offset, max_bytes = wanted.fetch_offset, min(wanted.max_bytes, room_bytes)

@@ -59,8 +59,10 @@ async def _create_then_answer(names: list[str], request: Any, context: RequestCo
         created.partition_count for created in outcomes if not isinstance(created, KafkaError)
     )
     throttling.admit_mutation(context, created_count, may_refuse=False)
+    # A topic that another client has just created may not be in this broker's metadata yet.
+    later = {ErrorCode.topic_already_exists: ErrorCode.leader_not_available}
     refused = {
-        name: outcome.error_code
+        name: later.get(outcome.error_code, outcome.error_code)
         for name, outcome in zip(names, outcomes, strict=True)
         if isinstance(outcome, KafkaError)
     }

@@ -13,6 +13,7 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from flowlog.broker.controller.cut_links import CUT_MS
 from flowlog.broker.peers import Peer, PeerError
 from flowlog.broker.shard_runtime.machine import partition_for
 from flowlog.records.builder import build_batch
@@ -142,17 +143,22 @@ class Scene:
         request = m.ListOffsetsRequest(replica_id=-1, topics=topics)
         return ErrorCode(_first_row(self.ask(LIST_OFFSETS, request)).error_code)
 
-    def partition_errors(self) -> set[ErrorCode]:
-        """Of a write with acks=1, a fetch, and a question for the end."""
+    def fetch_error(self, offset: int = 0) -> ErrorCode:
         m = messages.fetch.request
-        row = m.FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=100)
+        row = m.FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=100)
         topics = (m.FetchTopic(topic=TOPIC, partitions=(row,)),)
         fetch = m.FetchRequest(max_wait_ms=0, min_bytes=0, topics=topics, forgotten_topics_data=())
-        rows = (
-            self.ask(PRODUCE, self.produce_request(1)).responses[0].partition_responses[0],
-            self.ask(FETCH, fetch).responses[0].partitions[0],
-        )
-        return {self.end_error(), *(ErrorCode(row.error_code) for row in rows)}
+        return ErrorCode(self.ask(FETCH, fetch).responses[0].partitions[0].error_code)
+
+    def partition_errors(self) -> set[ErrorCode]:
+        """Of a write with acks=1, a fetch, and a question for the end."""
+        written = self.ask(PRODUCE, self.produce_request(1)).responses[0].partition_responses[0]
+        return {ErrorCode(written.error_code), self.fetch_error(), self.end_error()}
+
+    def fenced(self) -> set[int]:
+        assert self.controller.node is not None
+        brokers = self.controller.node.controller.image.brokers
+        return {node_id for node_id, broker in brokers.items() if broker.is_fenced}
 
     def metadata(self, *names: str) -> Any:
         topics = tuple(messages.metadata.MetadataRequestTopic(name=name) for name in names)
@@ -249,6 +255,33 @@ def a_deposed_coordinator_never_gives_an_old_offset() -> None:
             assert 1 not in scene.answers_during(LONG_S, scene.committed)
 
 
+def a_deposed_leader_never_says_that_there_are_no_more_records() -> None:
+    with scene_of() as scene:
+        assert scene.broker.node is not None
+        end_offset = scene.broker.node.partitions.find(TOPIC, 0).high_watermark
+        assert scene.fetch_error(end_offset) is ErrorCode.none
+        scene.cut()
+        scene.site.wait(scene.fenced, "fence")
+        assert scene.fetch_error(end_offset) is ErrorCode.not_leader_or_follower
+        assert scene.fetch_error(0) is ErrorCode.none
+
+
+def one_of_two_brokers_that_cannot_reach_each_other_is_fenced_meanwhile() -> None:
+    with scene_of() as scene:
+        [other] = (broker for broker in scene.others if broker is not scene.controller)
+        scene.cut(other)
+        scene.world.run(CUT_MS / 1000)
+        assert not scene.fenced()
+        scene.world.run(LONG_S)
+        expected = {max(scene.broker.node_id, other.node_id)}
+        assert scene.answers_during(LONG_S, lambda: frozenset(scene.fenced())) == {
+            frozenset(expected)
+        }
+        scene.site.write()
+        scene.world.cuts.clear()
+        scene.site.wait(lambda: not scene.fenced(), "return")
+
+
 def heartbeats_alone_do_not_end_the_doubt() -> None:
     """The controller unfences a broker before that broker has learnt what it has lost."""
     with scene_of() as scene:
@@ -316,6 +349,8 @@ STORIES: Final = (
     a_broker_that_is_cut_off_hangs_up_on_librdkafka,
     requests_that_wait_on_a_broker_fail_when_it_is_cut_off,
     a_deposed_coordinator_never_gives_an_old_offset,
+    a_deposed_leader_never_says_that_there_are_no_more_records,
+    one_of_two_brokers_that_cannot_reach_each_other_is_fenced_meanwhile,
     heartbeats_alone_do_not_end_the_doubt,
     a_frozen_coordinator_wakes_up_without_its_groups,
     an_election_disturbs_no_other_coordinator,

@@ -26,8 +26,8 @@ from .findings import NAMES_SHOWN, Finding, guarded, listed
 SKEW_MS: Final = 5_000
 _RETENTION: Final = ("log.retention.ms", "log.retention.bytes", "log.cleanup.policy")
 _REMEDIES: Final = {
-    "link-cut": "check the routes and firewalls between them. If both lead partitions, transactions"
-    " wait until the link is back, or until you stop one of the two",
+    "link-cut": "check the routes and firewalls between them. While both lead partitions,"
+    " transactions that need the two wait",
     "cut-off": "check the machines of the voters, and the network between them and this broker",
     "no-controller": "start the voters that are down",
     "voter-away": "start it: the cluster stops when it loses the majority of its voters",
