@@ -30,19 +30,25 @@ def silence_s() -> int:
     return IDLE_S + INTERVAL_S * PROBE_COUNT
 
 
-def socket_options(*, has_user_timeout: bool = True) -> list[tuple[int, int, int]]:
+def socket_options(
+    *, has_user_timeout: bool = True, after_s: int | None = None
+) -> list[tuple[int, int, int]]:
     """The arguments for `setsockopt`, as far as this system has the options.
+
+    `after_s`: in place of `silence_s`.
 
     The user timeout also ends a connection whose live peer reads nothing for so long. Where that
     may happen, leave it out, or see `allowing_slow_reader`.
     """
+    after_s = after_s or silence_s()
+    idle_option = "TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE"
     values = {
-        "TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE": IDLE_S,
-        "TCP_KEEPINTVL": INTERVAL_S,
+        idle_option: IDLE_S * after_s // silence_s(),
+        "TCP_KEEPINTVL": INTERVAL_S * after_s // silence_s(),
         "TCP_KEEPCNT": PROBE_COUNT,
     }
     if has_user_timeout:
-        values["TCP_USER_TIMEOUT"] = silence_s() * 1000
+        values["TCP_USER_TIMEOUT"] = after_s * 1000
     return [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
         (socket.IPPROTO_TCP, getattr(socket, name), value)
         for name, value in values.items()
@@ -50,9 +56,11 @@ def socket_options(*, has_user_timeout: bool = True) -> list[tuple[int, int, int
     ]
 
 
-def close_when_silent(connection: socket.socket, *, has_user_timeout: bool = True) -> None:
+def close_when_silent(
+    connection: socket.socket, *, has_user_timeout: bool = True, after_s: int | None = None
+) -> None:
     """Set `socket_options`. A listening socket passes them on to the connections that it accepts."""
-    for option in socket_options(has_user_timeout=has_user_timeout):
+    for option in socket_options(has_user_timeout=has_user_timeout, after_s=after_s):
         with suppress(OSError):  # A sandbox may lack an option.
             connection.setsockopt(*option)
 

@@ -12,10 +12,10 @@ import logging
 import socket
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
+from flowlog.base.keepalive import close_when_silent
 from flowlog.base.ports import refuse_taken
 from flowlog.broker.connection_quota import ConnectionQuota
 from flowlog.broker.storage.files.file_system import NO_DESCRIPTORS
@@ -195,30 +195,12 @@ class Listener:
             self._refused_count, self._next_line_s = 0, now_s + LINE_EVERY_SECONDS
 
 
-def _notice_vanished_clients(listening: socket.socket) -> None:
-    """Accepted sockets inherit these options.
-
-    Probes find a client that has vanished while idle. They rest while a response is unacknowledged.
-    """
-    listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    options = {
-        "TCP_KEEPIDLE": VANISHED_S // 2,
-        "TCP_KEEPINTVL": VANISHED_S // 6,
-        "TCP_KEEPCNT": 3,
-        "TCP_USER_TIMEOUT": VANISHED_S * 1000,
-    }
-    for name, value in options.items():
-        if hasattr(socket, name):
-            with suppress(OSError):  # Some sandboxes know the name, but not the option.
-                listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-
-
 def _bound(family: int, address: tuple[object, ...]) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         sock.setblocking(False)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        _notice_vanished_clients(sock)
+        close_when_silent(sock, after_s=VANISHED_S)  # Accepted sockets inherit this.
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         refuse_taken(family, address)

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
+from flowlog.base.keepalive import close_when_silent
 from flowlog.base.logs import RARELY
 from flowlog.broker.reachability import Reachability
 from flowlog.wire import codec
@@ -29,11 +30,9 @@ RESPONSE_BYTES_MAX: Final = 128 * 2**20
 SMALL_BYTES: Final = 16 * 1024
 CONNECT_S: Final = 2.0
 LOGIN_S: Final = 10.0
-UNREACHABLE_MS: Final = 5_000
-"""On Linux, close a connection after this long without a TCP acknowledgement. A request with a
-longer timeout then waits for a slow node, but not for a cut link."""
-PROBE_S: Final = 2
-"""A connection that carries nothing for so long is probed, so that it has something to acknowledge."""
+UNREACHABLE_S: Final = 5
+"""A connection is closed after this long without a TCP acknowledgement. A request with a longer
+timeout then waits for a slow node, but not for a cut link."""
 HEARD_S: Final = 1.0
 """A connection that has received something so recently works, whatever happens to the others."""
 NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EINVAL)
@@ -153,12 +152,8 @@ class _Link(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         sock = transport.get_extra_info("socket")
-        if sock is not None and hasattr(socket, "TCP_USER_TIMEOUT"):
-            with suppress(OSError):
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNREACHABLE_MS)
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_S)
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        if sock is not None:
+            close_when_silent(sock, after_s=UNREACHABLE_S)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._fail(exc or EOFError("it closed the connection"))

@@ -240,4 +240,4 @@ async def test_both_ends_of_a_connection_probe_it_and_give_up_within_a_minute() 
         accepted, _ = await loop.sock_accept(listening)
         with accepted, closing(transport):
             assert limits_s(transport.get_extra_info("socket")) == (2, 5)
-            assert limits_s(accepted) == (30, 60)
+            assert limits_s(accepted) == (24, 60)

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from flowlog.base.keepalive import close_when_silent
 from flowlog.base.ports import is_loopback
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
@@ -116,7 +117,7 @@ class SqlServer:
             return
         with suppress(OSError):  # The client may have left already.
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        close_when_silent(connection, has_user_timeout=False)  # A live client may read slowly.
         client = ClientSocket(connection, peer[0], self._limits.seconds)
         thread = self._threads[client] = threading.Thread(
             target=self._serve_client, args=[client], name="flowlog-sql-client", daemon=True

@@ -15,6 +15,7 @@ def image_of(replicas=(1, 2, 3), isr=None, fenced=()):
     return Row(
         brokers={node: Row(node_id=node, is_fenced=node in fenced) for node in NODES},
         topics={"t": Row(name="t", partitions=[partition])},
+        features={},
         overrides=lambda *_: {"min.insync.replicas": "2"},
     )
 
