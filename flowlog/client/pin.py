@@ -14,6 +14,8 @@ from typing import Any, Final
 from .errors import WRONG_CLUSTER, ClientError
 
 OLD_BROKER: Final = "a broker is older than Kafka 2.5"
+LONG_SILENCE_S: Final = 5.0
+"""A broker that is only busy may miss a shorter time limit."""
 
 
 @dataclass(slots=True)
@@ -22,10 +24,19 @@ class Contact:
 
     heard_s: when it last answered on any of them.
     doubted_before_s: one has timed out, so those that have been silent since then may be dead too.
+    lost_s: when one was last given up after a long silence.
     """
 
     heard_s: float = -inf
     doubted_before_s: float = -inf
+    lost_s: float = -inf
+
+    def note_timeout(self, since_s: float, now_s: float) -> None:
+        """Note that a connection is given up, which has been silent since then."""
+        # A connection that was answered early in this silence may have died since.
+        self.doubted_before_s = max(self.doubted_before_s, (since_s + now_s) / 2)
+        if now_s - since_s >= LONG_SILENCE_S:
+            self.lost_s = now_s
 
 
 class ClusterPin:

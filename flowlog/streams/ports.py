@@ -224,6 +224,9 @@ class GroupInput(Protocol):
     def leader_epoch(self, part: TopicPart) -> int:
         """The last one that the client has heard of, or -1; does not block."""
 
+    def connection_lost_s(self, part: TopicPart) -> float:
+        """When an open connection to its leader last timed out, or -inf. It may be another broker's."""
+
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
         """Have `confirmed_s` advance soon; does not block."""
 

@@ -179,9 +179,6 @@ class Link:
         if self._is_silent(now_s):
             self.on_ready(selectors.EVENT_READ)  # This process may have been the silent one.
             if self._is_silent(now_s):
-                # A connection that was answered early in this silence may have died since.
-                doubted_s = max(self._contact.doubted_before_s, (self._progress_s + now_s) / 2)
-                self._contact.doubted_before_s = doubted_s
                 self._lose(TimeoutError())
         if self._queued:
             self._start_queued(now_s)
@@ -246,6 +243,8 @@ class Link:
         self._events = events
 
     def _lose(self, error: OSError | EOFError) -> None:
+        if isinstance(error, TimeoutError):
+            self._contact.note_timeout(self._progress_s, time.monotonic())
         if self._in_flight:
             self._fail(connection_error(error, self.address, was_open=True))
         else:

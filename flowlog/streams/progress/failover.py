@@ -5,9 +5,10 @@ The partition may be quiet only because its producers have not found its new lea
 A producer waits for a silent leader until its request times out: a minute, by librdkafka's default.
 The worker reads from the new leader long before that, and finds nothing. If the partition counted as
 idle, time would pass it, and the records that the producer still holds would be late.
+The same holds if the leader stays, but its connections die in silence, as when a firewall forgets them.
 
-If the same leader comes back, as a single broker does, the producers have only to connect again. The
-outage is then no silence, and neither is the pause that they make between two attempts.
+If the same leader comes back after closing its connections, as a single broker does, the producers have
+only to connect again. The outage is then no silence, and neither is their pause between two attempts.
 """
 
 from __future__ import annotations
@@ -28,12 +29,14 @@ class LeaderView:
     epoch: `NO_EPOCH` if it is not known.
     confirmed_s: a time at which the leader had no records beyond `end_offset`, or -inf.
     failed_s: when the client last had a broken connection, or waited for this leader in vain.
+    lost_s: when a connection to this leader last timed out, or -inf.
     """
 
     epoch: int
     end_offset: int
     confirmed_s: float
     failed_s: float
+    lost_s: float
 
 
 class Failover:
@@ -57,7 +60,8 @@ class Failover:
         self._silent_s = -inf
         """When the leader was last found silent or stalled while the partition was busy."""
         self._failed_s = -inf
-        """When the new leader was noticed; -inf once the producers are back."""
+        """When the failure was noticed; -inf once the producers are back."""
+        self._lost_s = -inf
 
     @property
     def has_failed(self) -> bool:
@@ -74,7 +78,7 @@ class Failover:
         self._written_s = now_s
 
     def begin_wait(self, now_s: float) -> None:
-        """Wait for the producers, because a new leader has taken over from one that has failed."""
+        """Wait for the producers, which may not have noticed a failure yet."""
         self._failed_s = self._noted_s = now_s
 
     def end_wait(self) -> None:
@@ -106,6 +110,10 @@ class Failover:
             if self._confirmed_s >= self._failed_s + TIMING.takeover_s:
                 self.end_wait()
         has_failed = 0 <= self._epoch < view.epoch and now_s - self._silent_s < TIMING.takeover_s
+        if view.lost_s > self._lost_s and now_s < view.lost_s + self._wait_s:
+            self._lost_s = view.lost_s
+            was_busy = self._written_s > view.lost_s - TIMING.timeout_s - TIMING.busy_s
+            has_failed |= was_busy and not self.has_failed
         if has_failed:
             self.begin_wait(now_s)
         self._epoch, self._end_offset = max(self._epoch, view.epoch), view.end_offset

@@ -32,6 +32,8 @@ class Timing:
     """A leader that has not answered for this long may have failed. A planned change is quicker."""
     busy_s: float = 10.0
     """A partition that got a record this long before its leader fell silent has producers."""
+    timeout_s: float = 10.0
+    """A connection that times out has been silent for so long."""
     reconnect_s: float = 10.0
     """The longest pause between a producer's attempts to connect, by librdkafka's default."""
     takeover_s: float = 2.0

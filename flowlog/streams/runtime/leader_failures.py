@@ -27,8 +27,8 @@ from .links import Links
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 _LEADER_FAILED: Final = (
-    "%s: the leader of %s-%d has failed. Windows and timers wait until its producers have found the"
-    " new one, at most %g s (leader_wait=)"
+    "%s: the leader of %s-%d has failed, or was out of reach. Windows and timers wait until the"
+    " partition's producers are back, at most %g s (leader_wait=)"
 )
 
 
@@ -79,7 +79,8 @@ class LeaderFailures:
         for part, end in self._reader.seen_ends(fetched.intersection(timed)).items():
             failed_s = now_s if part in cut_off else self._reader.last_error_s
             confirmed_s = self._reader.confirmed_s(part, end)
-            view = LeaderView(self._reader.leader_epoch(part), end, confirmed_s, failed_s)
+            epoch, lost_s = self._reader.leader_epoch(part), self._reader.connection_lost_s(part)
+            view = LeaderView(epoch, end, confirmed_s, failed_s, lost_s)
             self._follow(part, view, now_s)
             if part in self._earlier_epochs and view.epoch != NO_EPOCH:
                 self._compare_epochs(part, view, owners[part].progress.inputs[part[0]], now_s)

@@ -22,6 +22,7 @@ from flowlog.client.direct.brokers import ANY, GROUP, TRANSACTION, CoordinatorOf
 from flowlog.client.direct.metadata import DOUBT_S, Leader, Metadata
 from flowlog.client.direct.settings import unsupported
 from flowlog.client.errors import ClientError, is_transient, refusal
+from flowlog.client.pin import Contact
 from flowlog.client.remedies import has_remedy
 from flowlog.client.settings import ClientSettings
 from flowlog.client.wire_client import WireClient
@@ -111,6 +112,13 @@ def test_a_timeout_renews_the_idle_connections_of_all_clients_that_share_a_pin(s
     with pytest.raises(ClientError, match=f"127.0.0.1:{server.port} did not respond"):
         wait(first, fetch(first, timeout_s=0.1))
     assert wait(second, fetch(second, timeout_s=3600)) == Fetched()
+
+
+@pytest.mark.parametrize(("silent_s", "lost_s"), [(2, -inf), (10, 110)])
+def test_only_a_long_silence_counts_as_a_lost_connection(silent_s, lost_s):
+    contact = Contact()
+    contact.note_timeout(100, 100 + silent_s)
+    assert contact.lost_s == lost_s
 
 
 @pytest.mark.parametrize("has_other_failed", [True, False])

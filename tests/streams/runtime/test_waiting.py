@@ -314,6 +314,29 @@ def test_the_wait_ends_with_records_that_were_sent_to_the_new_leader(start, afte
     assert (run.marks()[-1] == IDLE) != is_awaited
 
 
+@pytest.mark.parametrize(
+    ("quiet_s", "has_moved", "is_awaited"),
+    [(0, False, True), (0, True, True), (12, False, False)],
+    ids=["busy", "busy, and the task has moved", "idle"],
+)
+def test_a_busy_partition_is_not_idle_after_the_connections_to_its_leader_have_timed_out(
+    start, quiet_s, has_moved, is_awaited
+):
+    run = start(windowed(), FIRST)
+    pass_time(run, 1, {FIRST: 1})
+    pass_time(run, quiet_s)
+    run.input.cut_off = {FIRST}
+    pass_time(run, 10)
+    run.input.cut_off, run.input.connections_lost_s[FIRST] = set(), run.now_s
+    if has_moved:
+        take_over(run)
+    pass_time(run, 60)
+    assert run.position(FIRST).is_idle != is_awaited
+    pass_time(run, 0.25, {FIRST: 1})
+    pass_time(run, 2)
+    assert run.position(FIRST).is_idle
+
+
 def take_over(run):
     """The task starts from its last commit, on a worker that has seen nothing of its leader."""
     run.lose()

@@ -19,6 +19,7 @@ from tests.streams.simulation import runs
 from tests.streams.simulation.hosts import HostSimulation
 from tests.streams.simulation.lagging import TracedApp, Write, may_be_late, schedule
 from tests.streams.simulation.network import BROKERS
+from tests.streams.simulation.network_clients import TIMEOUT_S
 
 RESUME_S = 45
 PRODUCER_WAITS_S = 6, 6, 12, 12, 25, 60
@@ -50,7 +51,9 @@ class Producers:
     def _deliver(self, *part, has_timed_out=False):
         simulation, network = self._simulation, self._simulation.network
         if not network.serves("producer", part):
-            is_silent = network.leader(part).broker in network.down_since_s and not has_timed_out
+            is_silent = not (
+                has_timed_out or network.connects("producer", network.leader(part).broker)
+            )
             pause_s = self._timeout_s * simulation.random.uniform(0.8, 1) if is_silent else 1
             return simulation.plan(pause_s, partial(self._deliver, *part, has_timed_out=True))
         for one in self._waiting.pop(part):
@@ -86,6 +89,14 @@ def one_way_cut(simulation, host, broker):
     return {host}
 
 
+def connections_are_forgotten(simulation, host, broker):
+    """Those of a broker's clients. New ones work."""
+    for client in *simulation.workers, "producer":
+        simulation.network.cut(client, broker)
+    simulation.plan(TIMEOUT_S, partial(simulation.network.reconnect, broker))
+    return set()
+
+
 def quorum_vanishes(simulation, host, broker):
     for other in simulation.random.sample(BROKERS, simulation.random.choice((2, 3))):
         simulation.network.vanish(other)
@@ -98,7 +109,7 @@ def all_workers_are_cut(simulation, host, broker):
 
 FAULTS = (
     *(host_vanishes, black_hole, one_way_cut, host_vanishes, broker_vanishes),
-    *(black_hole, one_way_cut, host_vanishes, quorum_vanishes, all_workers_are_cut),
+    *(connections_are_forgotten, one_way_cut, host_vanishes, quorum_vanishes, all_workers_are_cut),
 )
 
 

@@ -31,6 +31,8 @@ class Network:
         self.down_since_s = {}
         self.lost_since_s = {}
         """By sender and receiver."""
+        self.timed_out_s = {}
+        """By broker, when the workers gave up connections to it that a firewall had forgotten."""
         cluster.replicas = Replicas(3, 3)
 
     @property
@@ -74,6 +76,10 @@ class Network:
 
     def cut(self, sender, receiver):
         self.lost_since_s[sender, receiver] = self.now_s
+
+    def reconnect(self, broker):
+        """All clients have noticed that their connections to it are dead, or are about to."""
+        self.lost_since_s, self.timed_out_s[broker] = {}, self.now_s
 
     def vanish(self, broker):
         self.down_since_s[broker] = self.now_s

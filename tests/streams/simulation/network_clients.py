@@ -162,6 +162,9 @@ class NetworkInput(MemoryInput):
         self._note_cuts()
         return super().poll(timeout_s, **options)
 
+    def connection_lost_s(self, part):
+        return self._network.timed_out_s.get(self._network.leader(part).broker, -inf)
+
     def committed(self, parts):
         self._transport.request(self._has_coordinator, TIMEOUT_S)
         return super().committed(parts)

@@ -8,6 +8,7 @@ import pytest
 from flowlog.streams.runtime import reach_watch
 from flowlog.streams.runtime.leader_failures import LeaderFailures
 from tests.streams.simulation import cuts, lagging
+from tests.streams.simulation.network_clients import NetworkInput
 from tests.streams.simulation.planted import BUGS
 from tests.streams.simulation.runs import TURNS, problem, run
 
@@ -37,8 +38,9 @@ def test_results_resume_and_none_is_late_when_the_network_fails_in_silence(seed)
     [
         ((LeaderFailures, "note_assigned", lambda *_: None), 13, "late against the rule"),
         ((reach_watch, "CUT_OFF_S", inf), 6, "during the fault"),
+        ((NetworkInput, "connection_lost_s", lambda *_: -inf), 5, "late against the rule"),
     ],
-    ids=["a new owner knows of no failure", "no worker makes way"],
+    ids=["a new owner knows of no failure", "no worker makes way", "timeouts do not count"],
 )
 def test_the_simulated_network_shows_a_planted_bug(monkeypatch, bug, first_seed, text):
     monkeypatch.setattr(*bug)

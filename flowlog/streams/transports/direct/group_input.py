@@ -8,10 +8,12 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
+from flowlog.client.direct.brokers import LeaderOf
 from flowlog.client.direct.cursor import RECORDS_DAMAGED
 from flowlog.client.direct.fetcher import Fetched, Fetcher, Jump
 from flowlog.client.direct.groups.classic import ClassicMember
@@ -169,6 +171,11 @@ class DirectInput(ClusterInput):
     def leader_epoch(self, part: TopicPart) -> int:
         leader = self._fetcher.brokers.leader(part)
         return -1 if leader is None else leader.epoch
+
+    def connection_lost_s(self, part: TopicPart) -> float:
+        brokers = self._fetcher.brokers
+        address = brokers.locate(LeaderOf(*part))
+        return -inf if address is None else brokers.pin.contact(address).lost_s
 
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
         self._fetcher.ask_leaders(parts)

@@ -112,6 +112,8 @@ class MemoryInput:
         """Partitions whose leader a test has silenced."""
         self.leader_epochs: dict[TopicPart, int] = {}
         """The epochs of the partitions whose leader a test has replaced."""
+        self.connections_lost_s: dict[TopicPart, float] = {}
+        """When a test has let the connections to these partitions' leaders time out."""
         self._cluster = cluster
         self._machine = machine
         self._stop = stop
@@ -174,6 +176,9 @@ class MemoryInput:
 
     def leader_epoch(self, part: TopicPart) -> int:
         return self.leader_epochs.get(part, 0)
+
+    def connection_lost_s(self, part: TopicPart) -> float:
+        return self.connections_lost_s.get(part, -inf)
 
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
         """Do nothing: a leader in memory answers at once, or not at all."""
