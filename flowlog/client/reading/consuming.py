@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 import signal
 import threading
+import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
@@ -23,14 +25,20 @@ _INTERRUPTS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 class ConsumerLog:
-    """A consumer's logger. Only in its log does librdkafka say that it skips deleted records."""
+    """A consumer's logger.
+
+    Only in its log does librdkafka say that it skips deleted records, or that a fetch has timed out.
+    """
 
     def __init__(self) -> None:
+        self.fetch_timed_out_s = -inf
         self._skipped: dict[tuple[str, int], int] = {}
 
     def log(self, level: int, form: str, *arguments: object) -> None:
-        if reset := _OFFSET_RESET.search(form % arguments):
+        if reset := _OFFSET_RESET.search(text := form % arguments):
             self._skipped[reset[1], int(reset[2])] = int(reset[3])
+        elif "Timed out FetchRequest in flight" in text:
+            self.fetch_timed_out_s = time.monotonic()
         librdkafka_log.log(level, form, *arguments)
 
     def take_skipped(self) -> dict[tuple[str, int], int]:

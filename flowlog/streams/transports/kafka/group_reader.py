@@ -65,7 +65,7 @@ _SETTINGS: Final = {
 class GroupReader(ClusterInput):
     """A worker's consumer on librdkafka: it joins the group, applies rebalances and polls records."""
 
-    last_error_s = _timed_out_s = -inf
+    last_error_s = -inf
 
     def __init__(
         self, cluster: Cluster, protocol: GroupProtocol, terms: GroupTerms, stop: threading.Event
@@ -162,16 +162,14 @@ class GroupReader(ClusterInput):
         return self._leaders.epoch(part)
 
     def connection_lost_s(self, part: TopicPart) -> float:
-        """For any broker: only the text of librdkafka's error names it."""
-        return self._timed_out_s
+        """For any broker: the consumer does not say which one leads a partition."""
+        return self._log.fetch_timed_out_s
 
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
         self._leaders.ask_now(parts)
 
-    def _note_error(self, error: Any) -> None:
+    def _note_error(self, _: Any) -> None:
         self.last_error_s = time.monotonic()
-        if error.name() == "_TIMED_OUT":
-            self._timed_out_s = self.last_error_s
 
     def member_id(self) -> str:
         """This worker's member id; "" before it has one. Thread-safe."""
