@@ -20,6 +20,7 @@ from flowlog.client.admin.cluster_admin import (
     QuorumMember,
     QuorumState,
 )
+from flowlog.client.admin.cut_links import Links
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import Address
 
@@ -38,7 +39,7 @@ def state(replicas: tuple[int, ...] = (1,), *, away: int = 0) -> ClusterState:
 @pytest.fixture
 def admin(monkeypatch: pytest.MonkeyPatch) -> Mock:
     admin = Mock(cluster_admin.ClusterAdmin)
-    admin.stalled_moves.return_value = []
+    admin.stalled_moves.return_value, admin.links.return_value = [], Links()
     monkeypatch.setattr(cluster_admin, "ClusterAdmin", lambda _: admin)
     for name, seconds in {"METADATA_LAG_S": -1, "POLL_S": 0, "PROGRESS_INTERVAL_S": 0}.items():
         monkeypatch.setattr(cluster, name, seconds)

@@ -46,7 +46,7 @@ class ScriptedAdmin(ClusterAdmin):
                 SimpleNamespace(broker_id=n, host="host", port=n, rack=None, is_fenced=n == 3)
                 for n in (2, 3)
             ]
-            return SimpleNamespace(error_code=0, error_message=None, cluster_id="", brokers=brokers)
+            return messages.describe_cluster.DescribeClusterResponse(brokers=brokers)
         if api_key == METADATA:
             offline = {"leader_id": -1, "replica_nodes": (1, 2, 3), "isr_nodes": ()}
             rows = [SimpleNamespace(partition_index=index, **offline) for index in (0, 1)]

@@ -275,7 +275,7 @@ class Worker(ServedWorker):
     def _stay_out(self, stop: threading.Event) -> None:
         """Between two sessions, stay out of all groups for as long as the worker has to make way."""
         while True:
-            if self.has_started:
+            if self._server is not None:  # Its liveness probe asks the last session.
                 self._session.watchdog.note_poll()
             if not self._reach.is_making_way:
                 return
