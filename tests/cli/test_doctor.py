@@ -351,8 +351,10 @@ def test_an_app_through_its_life(doctor, ask, flowlog_broker, tmp_path):
     assert (code, found["state"].status, found["workers"].status) == (6, "failed", "failed")
 
 
-def reading(*, tasks=(), unready="", **more):
-    report = WorkerReport(app="shop", run_id="1", tasks=tasks, unready_reason=unready)
+def reading(*, tasks=(), unready="", silent=(), **more):
+    report = WorkerReport(
+        app="shop", run_id="1", tasks=tasks, unready_reason=unready, silent_brokers=silent
+    )
     return AppActivity("shop", (WorkerActivity("m", "h", "h:1", "ok", report=report),), **more)
 
 
@@ -391,6 +393,12 @@ def test_steps_that_were_not_measured_are_not_called_idle(share, status):
 )
 def test_a_worker_that_is_not_ready(reason, status):
     assert [one.status for one in check_workers(reading(unready=reason), "shop", True)] == [status]
+
+
+def test_a_worker_that_waits_for_a_silent_broker_is_a_failure():
+    [finding] = check_workers(reading(silent=("broker 2 at b:1",)), "shop", True)
+    message = "the worker at h:1 waits: it gets no response from broker 2 at b:1"
+    assert (finding.status, finding.message) == ("failed", message)
 
 
 def test_records_that_were_deleted_unread_are_a_failure():

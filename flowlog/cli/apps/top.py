@@ -295,7 +295,7 @@ def _worker(worker: WorkerActivity) -> dict[str, Any]:
         "member_id": worker.member_id,
         "worker": worker.address or worker.host,
         "status": worker.status,
-        "problem": report.unready_reason if report else worker.problem,
+        "problem": (report.network_problem or report.unready_reason) if report else worker.problem,
         "busy_share": worker.busy_share,
         "tasks": len(report.tasks) if report else None,
         **{name: getattr(report, name) if report else None for name in counts},

@@ -209,6 +209,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     uptime_s: by a monotonic clock; the divisor for rates.
     unready_reason: why `/readyz` fails; "" if it does not.
     hanging_call: names a function of the app that has not returned for long; "" if there is none.
+    silent_brokers: names those that it needs, and that have not answered it for some seconds.
     topics: how many records it has read of each. Those of repartition topics include watermark records.
     thread_s: where the task thread was, sampled: "steps", "polling" (which includes waiting for
         input), "committing" and "other".
@@ -230,6 +231,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     uptime_s: float = 0.0
     unready_reason: str = ""
     hanging_call: str = ""
+    silent_brokers: tuple[str, ...] = ()
     graph: Graph = Graph()
     steps: tuple[StepReport, ...] = ()
     topics: dict[str, int] = {}
@@ -247,3 +249,9 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     inactive_versions: dict[str, str] = {}
     losses: dict[str, int] = {}
     calls: tuple[CallsReport, ...] = ()
+
+    @property
+    def network_problem(self) -> str:
+        """A sentence on its `silent_brokers`; "" if there are none."""
+        names = " and ".join(self.silent_brokers)
+        return names and f"it gets no response from {names}"

@@ -27,7 +27,7 @@ from .links import Links
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 _LEADER_FAILED: Final = (
-    "%s: the leader of %s-%d has failed, or was out of reach. Windows and timers wait until the"
+    "%s: the leader of %s-%d has changed, or was out of reach. Windows and timers wait until the"
     " partition's producers are back, at most %g s (leader_wait=)"
 )
 

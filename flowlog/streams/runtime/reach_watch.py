@@ -4,15 +4,16 @@ A worker that reaches its group's coordinator stays in the group, even if it can
 broker. It then commits nothing, and its open transaction holds up the other workers too.
 
 So the worker ends its session if a broker that it needs stays silent, the cluster still hears from that
-broker, and another worker is there. It comes back once the broker answers or is no longer part of the
-cluster, or if no other worker is left. Only unanswered requests count, and never a slow task.
+broker, and there is another worker that does not report a silent broker too. It comes back once the
+broker answers or leads nothing, or if no other worker is left. Only unanswered requests count, and never
+a slow task.
 """
 
 from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from math import inf
 from typing import Final
@@ -21,6 +22,7 @@ from flowlog.base.background import FollowingEvent
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.errors import FlowlogError
+from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.ports import Background, Broker, Transport, Work
 
 from .links import Links
@@ -29,11 +31,16 @@ log: Final = logging.getLogger("flowlog.streams.worker")
 
 CHECK_S: Final = 1.0
 CLOSE_WAIT_S: Final = 0.5
+REPORTED_S: Final = 5.0
+"""A broker that has been silent for so long is in the worker's report."""
 CUT_OFF_S: Final = 15.0
 """Longer than a cluster takes, by default, to replace a broker that has failed."""
 PATIENCE_MAX_S: Final = 300.0
 LOOKUP_S: Final = 30.0
 """How often the brokers that it needs are looked up while all of them answer."""
+
+ReadWorker = Callable[[str, str], WorkerReport | str]
+"""Gets the report of an app's worker at an address, or else the reason why there is none."""
 
 
 class ReachWatch:
@@ -42,7 +49,12 @@ class ReachWatch:
     It runs as background work. Any thread may read its findings.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, read_worker: ReadWorker = lambda app, address: "") -> None:
+        self.silent_brokers: tuple[str, ...] = ()
+        """The names of those that the worker needs, and that have not answered for some seconds."""
+        self._read_worker = read_worker
+        self._addresses: dict[str, str] = {}
+        """Those of the workers' HTTP ports, by member id, as of the last lookup."""
         self._links: Links | None = None
         self._session_stop = threading.Event()
         self._needed: set[Broker] = set()
@@ -100,22 +112,26 @@ class ReachWatch:
 
     def _check(self, links: Links) -> None:
         started_s = links.clock.monotonic_s()
-        self._check_group(links)
+        has_group = self._check_group(links)
         is_current = False
         if self._silent_since_s or started_s >= self._next_lookup_s:
             with suppress(ClientError):
                 self._look_up(links)
                 is_current, self._next_lookup_s = True, started_s + LOOKUP_S
+                if has_group:
+                    self._look_up_workers(links)
         silent = links.quick_admin.silent_brokers(self._needed)
         since_s = self._silent_since_s = {
             broker: self._silent_since_s.get(broker, started_s) for broker in silent
         }
+        now_s = links.clock.monotonic_s()
+        reported = (broker for broker in silent if now_s >= since_s[broker] + REPORTED_S)
+        self.silent_brokers = tuple(sorted(map(str, reported)))
         if not silent:
             self._patience_s = CUT_OFF_S
         if self.is_making_way:
             self._maybe_come_back(links, silent)
             return
-        now_s = links.clock.monotonic_s()
         if overdue := [broker for broker in silent if now_s >= since_s[broker] + CUT_OFF_S]:
             silent_s = now_s - min(since_s.values())
             text = "%s: no response from %s for %d s"
@@ -123,8 +139,8 @@ class ReachWatch:
             if is_current and silent_s >= self._patience_s:
                 self._maybe_make_way(links, overdue)
 
-    def _check_group(self, links: Links) -> None:
-        """Note for how long the group's commits cannot be read, which say who may answer a query."""
+    def _check_group(self, links: Links) -> bool:
+        """Whether the group's commits can be read, which say who may answer a query."""
         started_s, topics = links.clock.monotonic_s(), links.topics.topology.source_topics()
         try:
             links.quick_admin.commits(links.app, [(topic, 0) for topic in topics[:1]])
@@ -134,8 +150,9 @@ class ReachWatch:
                 if links.clock.monotonic_s() >= self._group_silent_since_s + CUT_OFF_S:
                     self._group_problem = f"it cannot reach its group's coordinator: {error}"
                     log.warning("%s: %s", links.app, self._group_problem, extra=RARELY)
-                return
+                return False
         self._group_silent_since_s, self._group_problem = inf, ""
+        return True
 
     def _look_up(self, links: Links) -> None:
         topology = links.topics.topology
@@ -144,9 +161,13 @@ class ReachWatch:
         producer = links.output.transactional_id
         self._needed = links.quick_admin.needed_brokers(topics, links.app, producer)
 
+    def _look_up_workers(self, links: Links) -> None:
+        positions = links.quick_admin.positions(links.app).values()
+        self._addresses = {one.member: one.owner for one in positions if one.member}
+
     def _maybe_make_way(self, links: Links, silent: Collection[Broker]) -> None:
         running = links.quick_admin.running_brokers(silent)
-        if running and not self._is_alone(links):
+        if running and self._may_another_take_over(links):
             self._cut_off = running
             log.warning("%s: %s", links.app, self.unready_reason())
             self._session_stop.set()
@@ -154,9 +175,9 @@ class ReachWatch:
     def _maybe_come_back(self, links: Links, silent: Collection[Broker]) -> None:
         if not silent:
             log.info("%s: it reaches the brokers that it needs, and joins again", links.app)
-        elif self._is_alone(links):
+        elif self._other_members(links) == []:
             log.warning("%s: no other worker is left, so it joins again", links.app)
-            # All workers may be cut off alike. They must not leave and join over and over.
+            # Workers that cannot ask each other may all be cut off. They must not come and go for ever.
             self._patience_s = min(2 * self._patience_s, PATIENCE_MAX_S)
             self._silent_since_s = dict.fromkeys(silent, links.clock.monotonic_s())
         else:
@@ -164,16 +185,31 @@ class ReachWatch:
             return
         self._cut_off = set()
 
-    def _is_alone(self, links: Links) -> bool:
-        """Whether the group is known to have no other member.
+    def _may_another_take_over(self, links: Links) -> bool:
+        """Whether there may be another worker that is not cut off itself.
 
-        A worker that cannot ask the coordinator is no member either, and has no tasks to keep.
+        A worker that cannot ask the coordinator is no member any more, and others may have joined.
         """
+        own_id = links.input.member_id()
+        if (others := self._other_members(links)) is None:
+            others = [member for member in self._addresses if member != own_id]
+            if not others:
+                return True
+        for member in others:
+            address = self._addresses.get(member, "")
+            report = self._read_worker(links.app, address) if address else ""
+            # On another machine, an address on loopback leads to this worker.
+            if isinstance(report, str) or report.member_id == own_id or not report.silent_brokers:
+                return True
+        return False
+
+    def _other_members(self, links: Links) -> list[str] | None:
+        """The ids of the group's other members; None if its coordinator does not say."""
         try:
             members = links.quick_admin.members(links.app)
         except ClientError:
-            return False
-        return all(member.member_id == links.input.member_id() for member in members)
+            return None
+        return [one.member_id for one in members if one.member_id != links.input.member_id()]
 
 
 def _names(brokers: Collection[Broker]) -> str:

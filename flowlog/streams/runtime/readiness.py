@@ -24,6 +24,8 @@ def unready_reason(session: Session) -> str | None:
         return STUCK
     if reason := session.reach.unready_reason() or session.links.guard.query_refusal_reason():
         return reason
+    if session.has_ended:
+        return "it is starting again; its log says why"
     if not session.has_joined:
         return "the sources of tables are taking their snapshots"
     if session.warm_up is not None and session.warm_up.is_copying:

@@ -132,6 +132,7 @@ class Session:
             FlowlogError: the cluster refuses or is away, or the app does not fit what it has stored.
         """
         with ExitStack() as stack:
+            self.has_ended = False
             self._backlog = options.backlog
             self._kept = options.backlog.kept if options.backlog else None
             self.reach, stop = options.reach, options.reach.new_stop(stop)
@@ -163,6 +164,7 @@ class Session:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self.has_ended = True
         with self._stack:
             if error is not None:
                 self.committer.drop_work()

@@ -12,6 +12,7 @@ import os
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,6 +34,7 @@ from flowlog.config.file import load_config
 from flowlog.config.sections import HttpSettings, http_settings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
+from flowlog.streams.activity.reading import read_worker
 from flowlog.streams.control.checks.doubled_rows import (
     refuse_unfinished_recompute,
     sources_of_sinks,
@@ -63,7 +65,7 @@ from flowlog.streams.transports.kafka.login_watch import LoginWatch
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 
 from .commit_check import CommitsLostError
-from .reach_watch import CHECK_S
+from .reach_watch import CHECK_S, ReachWatch
 from .session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from .watchdog import CallTooLongError
 
@@ -158,6 +160,7 @@ class Worker(ServedWorker):
             is_alone=is_alone,
             connectors=self.connectors,
             backlog=backlog,
+            reach=ReachWatch(partial(read_worker, self.access)),
             on_topology=self._follow_topology,
         )
         self.counters, self.input_end = self._options.counters, self._options.input_end
@@ -330,7 +333,7 @@ class Worker(ServedWorker):
                 session.step()
             session.release()
         finally:
-            # Across these restarts, queries are passed on.
+            # Across these restarts, queries in this process go on too.
             if session.has_joined and not session.is_outdated:
                 self._stop_queries()
 
@@ -354,7 +357,7 @@ class Worker(ServedWorker):
         session.committer.address = self.own_address
 
     def _stop_queries(self) -> None:
-        """Refuse queries until the next session. The HTTP port stays open for the probes."""
+        """End the queries in this process. The HTTP port answers probes, and passes queries on."""
         if self._tables is not None:
             self._tables = None
             self._app.set_query_service(None)

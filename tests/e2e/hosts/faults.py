@@ -23,7 +23,8 @@ class Harm:
     unready_worker: int | None = None
     """It must say that it is not ready. Any other that still runs must be ready."""
     must_give_up_tasks: bool = False
-    """Of the worker that is not ready."""
+    passes_queries_on: bool = False
+    """Both are about the worker that is not ready."""
     doctor_problems: Callable[[Sequence[Finding]], Iterator[str]] = lambda _: iter(())
     """What is wrong with the findings of `doctor`."""
     stops_the_sink: bool = False
@@ -84,7 +85,24 @@ def coordinator_cut_from_brokers(deployment: Deployment) -> Harm:
 def worker_cut_from_broker(choose: Callable[[Deployment], int], deployment: Deployment) -> Harm:
     worker, broker = _some_worker(deployment), choose(deployment)
     deployment.network.separate(worker, broker)
-    return Harm(f"worker {worker} is cut from broker {broker}", worker, must_give_up_tasks=True)
+    return Harm(
+        f"worker {worker} is cut from broker {broker}",
+        worker,
+        must_give_up_tasks=True,
+        passes_queries_on=broker != deployment.coordinator(),  # That one knows the tasks' owners.
+    )
+
+
+def all_workers_cut_from_broker(deployment: Deployment) -> Harm:
+    def problems(findings: Sequence[Finding]) -> Iterator[str]:
+        if not any(f"from broker {broker}" in finding.message for finding in findings):
+            yield "doctor does not name the broker"
+
+    broker = _other_broker(deployment)
+    for worker in WORKERS:
+        deployment.network.separate(worker, broker)
+    description = f"all workers are cut from broker {broker}"
+    return Harm(description, doctor_problems=problems, stops_everything=True, least_s=40)
 
 
 def worker_to_broker_lost(deployment: Deployment) -> Harm:
@@ -187,5 +205,6 @@ FAULTS: Final[dict[str, Callable[[Deployment], Harm]]] = {
     "followers-link-cut": followers_link_cut,
     "controller-link-cut": controller_link_cut,
     "workers-cut-from-each-other": workers_cut_from_each_other,
+    "all-workers-cut-from-broker": all_workers_cut_from_broker,
     "all-brokers-away": all_brokers_away,
 }

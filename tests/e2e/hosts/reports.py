@@ -47,6 +47,11 @@ def ask_probes(deployment: Deployment, node: int) -> Probes:
     return Probes(alive is not None, ready is not None, frozenset(row["id"] for row in rows))
 
 
+def answers_queries(deployment: Deployment, node: int) -> bool:
+    """Whether a worker gives the rows of a table from all partitions."""
+    return _get(deployment.workers[node].http, "/v1/tables/customers") is not None
+
+
 def _get(address: str, path: str) -> bytes | None:
     """The body of an answer with the status 200."""
     with closing(HTTPConnection(address, timeout=PROBE_TIMEOUT_S)) as connection:

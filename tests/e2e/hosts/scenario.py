@@ -19,6 +19,7 @@ from tests.e2e.hosts.outcome import Outcome
 from tests.e2e.hosts.pauses import longest_pauses
 from tests.e2e.hosts.probe_checks import describe_probes, liveness_problems, probe_problems
 from tests.e2e.hosts.readers import sink_rows
+from tests.e2e.hosts.reports import answers_queries
 from tests.e2e.kill.load import create_topic
 from tests.e2e.running_worker import read_committed
 from tests.waiting import Deadline
@@ -91,6 +92,11 @@ class _Scenario:
             # An app may work off its backlog, and then stop again.
             order_count = self._order_count_in(HEALTHY_S)
             problems = self._wait(unmet)
+        if (node := harm.unready_worker) and harm.passes_queries_on:
+            refusal = [f"worker {node} does not pass queries on"]
+            problems += self._wait(
+                lambda: () if answers_queries(self._deployment, node) else refusal
+            )
         self._note("during the fault", problems)
         self._outcome.stalled = self._stalled_kinds(order_count, harm)
 

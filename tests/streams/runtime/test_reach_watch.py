@@ -4,11 +4,14 @@ import pytest
 
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.settings import Address
+from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.ports import Broker
 from flowlog.streams.runtime.reach_watch import CUT_OFF_S
+from flowlog.streams.runtime.reporting.reporter import Reporter
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.group import Member
-from tests.streams.runtime.small_apps import FIRST, counting
+from tests.streams.runtime.small_apps import FIRST, SECOND, counting
 
 BROKER = Broker(2, Address("b2", 9092))
 OTHER_WORKER = Member("other", {}, ())
@@ -75,6 +78,35 @@ def test_a_worker_keeps_its_tasks_unless_another_could_run_them(run, answers, ch
     assert run.worker.session is run.session
     assert run.tasks
     assert run.unready_reason() is None
+
+
+@pytest.mark.parametrize("has_coordinator", [True, False])
+@pytest.mark.parametrize("other", ["is cut off", "is healthy", "does not answer", "is this worker"])
+def test_a_worker_stays_if_the_others_say_that_they_are_cut_off_too(
+    run, answers, other, has_coordinator
+):
+    def read_worker(app, address):
+        assert address == "other:6066"
+        member_id = run.input.member_id() if other == "is this worker" else "other"
+        silent = () if other == "is healthy" else (str(BROKER),)
+        report = WorkerReport(app=app, run_id="", member_id=member_id, silent_brokers=silent)
+        return "no response" if other == "does not answer" else report
+
+    run.commit_for("app", SECOND, 0, TaskPosition(owner="other:6066", member="other"))
+    run.worker.reach._read_worker = read_worker
+    pass_time(run, 2)
+    if not has_coordinator:
+        answers(members=time_out, commits=time_out)
+    pass_time(run, 2 * CUT_OFF_S)
+    assert run.worker.reach.is_making_way == (other != "is cut off")
+
+
+def test_a_workers_report_names_a_broker_that_has_been_silent_for_some_seconds(run):
+    pass_time(run, 2)
+    assert Reporter().report(run.session).network_problem == ""
+    pass_time(run, 6)
+    problem = Reporter().report(run.session).network_problem
+    assert problem == "it gets no response from broker 2 at b2:9092"
 
 
 def test_a_worker_that_reaches_no_broker_is_not_ready_and_keeps_its_tasks(run, answers):

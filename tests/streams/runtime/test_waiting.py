@@ -367,7 +367,7 @@ def test_a_new_owner_waits_for_the_producers_of_a_leader_that_failed_after_the_l
     take_over(run)
     pass_time(run, 14)
     assert run.position(FIRST).is_idle != is_awaited
-    assert ("the leader of in-0 has failed" in caplog.text) == is_awaited
+    assert ("the leader of in-0 has changed" in caplog.text) == is_awaited
     pass_time(run, 2)
     assert run.position(FIRST).is_idle
 

@@ -3,7 +3,8 @@
 import gc
 import signal
 import threading
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
+from http.client import HTTPConnection
 from pathlib import Path
 from unittest.mock import ANY, Mock
 
@@ -11,12 +12,12 @@ import pytest
 
 import flowlog as fl
 from flowlog.base import own_process as process
-from flowlog.client.errors import ClientError
+from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.settings import DEFAULT_BOOTSTRAP
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.watches.app_topics import AppTopics
-from flowlog.streams.errors import ProcessingError
+from flowlog.streams.errors import NotHereError, ProcessingError
 from flowlog.streams.runtime import worker as module
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.stored.positions import decode_position
@@ -132,6 +133,28 @@ def test_a_starting_worker_waits_a_minute_for_a_broker_that_fails(
     with nullcontext() if starts else pytest.raises(ClientError):
         run.run()
     assert ("app-seen-changelog" in run.cluster.topics) == starts
+
+
+def test_between_two_sessions_the_probes_answer_and_global_tables_are_refused(monkeypatch):
+    app, seen = fl.App("app"), []
+    app.stream(app.topic("in", value=int))(lambda _: None)
+    run = Run(monkeypatch, app, http="127.0.0.1:0")
+
+    def status_of(path):
+        with closing(HTTPConnection(run.worker.own_address)) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().status
+
+    def look(_stop):
+        with pytest.raises(NotHereError, match="starting again"):
+            seen.append(run.worker.global_rows)
+        seen.extend(map(status_of, ("/healthz", "/readyz")))
+        run.stop.set()
+
+    monkeypatch.setattr(module.Session, "step", Mock(side_effect=ClientError("", code=TIMED_OUT)))
+    monkeypatch.setattr(run.worker, "_stay_out", look)
+    run.run()
+    assert seen == [200, 503]
 
 
 def test_a_worker_with_a_wrong_address_fails_at_once(monkeypatch):

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from flowlog.client.errors import ClientError, is_transient
+from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.runtime.worker import RESTART_PAUSE_S
 from flowlog.streams.transports.memory.machine import Killed
 from flowlog.testing.workers import WORKERS_MAX, WorkerSimulation
@@ -25,6 +26,8 @@ class HostSimulation(WorkerSimulation):
     def __init__(self, app, seed):
         super().__init__(app, seed)
         self.network = Network(self.cluster, self.random, self.random.choice(BROKER_SESSIONS_S))
+        self.have_ports = seed // 10 % 4 > 0
+        """Whether the workers can ask each other for their reports."""
         self.at_commit = lambda host, point: None
         """Called at each point of each worker's commits."""
         self._threads = ThreadPoolExecutor(WORKERS_MAX)
@@ -72,7 +75,14 @@ class HostSimulation(WorkerSimulation):
         transport.machine.fetch_limit = worker.machine.fetch_limit
         transport.machine.at = partial(self._at_point, slot.name)
         worker.transport, worker.machine = transport, transport.machine
+        worker.reach._read_worker = self._read_worker
         worker.reach.start(transport)
+
+    def _read_worker(self, app, host):
+        if not ((worker := self.workers.get(host)) and worker.session):
+            return "no response"
+        member_id, silent = worker.session.links.input.member_id(), worker.reach.silent_brokers
+        return WorkerReport(app=app, run_id="", member_id=member_id, silent_brokers=silent)
 
     def _at_point(self, host, point):
         self.at_commit(host, point)
@@ -93,6 +103,8 @@ class HostSimulation(WorkerSimulation):
 
     def _step_in_thread(self, slot):
         try:
+            if slot.worker.session is not None and self.have_ports:
+                slot.worker.session.committer.address = slot.name
             super()._step(slot)
         except BaseException as error:
             if isinstance(error, ClientError) and is_transient(error):

@@ -187,6 +187,9 @@ def check_workers(activity: AppActivity, app: str, has_run: bool) -> Iterator[Fi
                 "unreachable": "if it runs, start it with --http at an address that others can reach",
             }.get(worker.status, "")
             yield Finding("workers", status, f"{name} cannot be read: {worker.problem}", hint)
+        elif problem := worker.report.network_problem:
+            hint = "if that broker runs, check the routes and firewalls between the two"
+            yield Finding("workers", "failed", f"{name} waits: {problem}", hint)
         elif worker.report.hanging_call:
             status = "failed" if worker.report.unready_reason == STUCK else "warning"
             message = f"in {name}, {worker.report.hanging_call}"

@@ -92,6 +92,7 @@ class Reporter:
             uptime_s=time.monotonic() - self._started_s,
             unready_reason=reason or "",
             hanging_call=session.watchdog.hanging_call(),
+            silent_brokers=session.reach.silent_brokers,
             graph=graph,
             steps=_steps(graph, topics, counts.values(), self._times),
             topics=dict(topics),

@@ -77,7 +77,7 @@ from typing import TYPE_CHECKING
 
 from starlette.applications import Starlette
 from starlette.convertors import PathConvertor, register_url_convertor
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
 from flowlog.acls import Operation, Resource
@@ -133,7 +133,7 @@ def build_asgi(
             GatedRoute("/v1/lookups/{table}", routes.get_many, of_table, ["POST"]),
             GatedRoute(live_catch_up.PATH, routes.catch_up, of_app, ["POST"]),
         ],
-        exception_handlers={ClientError: _refuse_caller},
+        exception_handlers={ClientError: _refuse_caller, ClientDisconnect: _answer_nobody},
     )
 
 
@@ -146,3 +146,8 @@ def source_route(endpoint: Endpoint) -> GatedRoute:
 async def _refuse_caller(_request: Request, error: Exception) -> Response:
     assert isinstance(error, ClientError), error
     return refusal_of(error)
+
+
+async def _answer_nobody(_request: Request, _error: Exception) -> Response:
+    """The caller has given up before its request was read."""
+    return Response(status_code=400)

@@ -11,6 +11,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.lag.group_offsets import PartitionLag, group_lag, partition_lags
 from flowlog.config.sections import HttpSettings
 from flowlog.streams.activity.report import WorkerReport
+from flowlog.streams.errors import NotHereError
 from flowlog.streams.ports import Admin
 from flowlog.streams.queries.owners import Owners
 from flowlog.streams.queries.remote import RoutedTables
@@ -52,7 +53,7 @@ class ServedWorker:
     _session: Session
     """The current one, or between two the last."""
     _tables: RoutedTables | None
-    """None while it refuses queries, after a session has ended."""
+    """None after a session has ended, unless the next one follows at once."""
 
     @property
     def topology(self) -> Topology:
@@ -60,6 +61,9 @@ class ServedWorker:
 
     @property
     def global_rows(self) -> GlobalRows:
+        """Raises `NotHereError` while nothing keeps them current."""
+        if self._tables is None:
+            raise NotHereError(self.unready_reason() or "the worker is stopping")
         return self._session.global_rows
 
     @property
@@ -138,16 +142,12 @@ class ServedWorker:
 
     def query_refusal_reason(self) -> str | None:
         """Why external queries are refused; None if they are served."""
-        if self._tables is None:
-            return self._session.reach.unready_reason() or "the worker is starting again"
         return self._session.links.guard.query_refusal_reason()
 
     def unready_reason(self) -> str | None:
         """Why the worker is not ready; None if it is."""
         if self._logins.refusal:
             return "the brokers refuse its login"
-        if self._tables is None:
-            return self.query_refusal_reason()
         return unready_reason(self._session)
 
     def connect(self) -> Connection:
