@@ -137,7 +137,7 @@ def test_a_starting_worker_waits_a_minute_for_a_broker_that_fails(
 
 def test_between_two_sessions_the_probes_answer_and_global_tables_are_refused(monkeypatch):
     app, seen = fl.App("app"), []
-    app.stream(app.topic("in", value=int))(lambda _: None)
+    app.stream(app.topic("in", value=int), name="step")(lambda _: None)
     run = Run(monkeypatch, app, http="127.0.0.1:0")
 
     def status_of(path):
