@@ -20,10 +20,12 @@ from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.losses import noted_losses
+from flowlog.streams.runtime.leader_failures import LeaderFailures
 from flowlog.streams.transports.direct.group_input import DirectInput
 from flowlog.streams.transports.kafka.leader_watch import LeaderWatch
 from flowlog.streams.transports.shared.group_input import SILENT_S
 from flowlog.testing.cluster_process import ClusterProcess
+from tests.e2e.kafka_broker import KafkaCluster
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
 from tests.e2e.transports import on_both_transports
 from tests.waiting import wait_until
@@ -174,3 +176,58 @@ def test_no_record_is_late_that_a_producer_held_for_a_frozen_leader(tmp_path: Pa
         worker.wait_until(lambda: bool(noted_losses() - losses) or counted() == total, "counted")
         assert not noted_losses() - losses
         assert not any(delivered)
+
+
+@pytest.mark.slow
+@on_both_transports()
+@pytest.mark.parametrize(
+    ("make_cluster", "is_told"),
+    [
+        pytest.param(ClusterProcess, True, id="flowlog"),
+        pytest.param(ClusterProcess, False, id="negative control"),
+        pytest.param(KafkaCluster, True, id="Apache Kafka", marks=pytest.mark.kafka),
+    ],
+)
+def test_no_record_is_late_after_a_leader_has_failed_that_no_worker_saw(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, make_cluster: type, is_told: bool
+) -> None:
+    """The test is the producer that holds its records, for three times the app's wait."""
+    app, losses = fl.App("app", partitions=2, wait="3s"), noted_losses()
+    ones = app.topic("in", value=int).by(str, name="keyed")
+    ones.count(name="seen", window=fl.tumbling("1s"), emit="close").to("out")
+    if not is_told:
+        monkeypatch.setattr(LeaderFailures, "note_assigned", lambda *_: None)
+    sent: list[int] = []
+
+    def send(numbers: tuple[int, ...], second: int) -> None:
+        with producing(bootstrap) as producer:  # A new one knows the new leader.
+            for number in numbers:
+                sent.append(second)
+                producer.produce("in", b"1", partition=number, timestamp=start_ms + 1000 * second)
+
+    def leader() -> int:
+        return Cluster(ClientSettings(bootstrap)).metadata().topics["in"].partitions[1].leader
+
+    def counted() -> int:
+        return sum(int(one.value()) for one in read_committed(bootstrap, "out"))
+
+    properties = {"offsets.topic.num.partitions": "3", "transaction.state.log.num.partitions": "3"}
+    with make_cluster(tmp_path / "brokers", properties) as cluster:
+        bootstrap, start_ms = cluster.brokers[1].bootstrap, time.time_ns() // 10**6 - 60_000
+        creator = AdminClient({"bootstrap.servers": bootstrap})
+        topic = NewTopic("in", 2, replica_assignment=[[1, 2, 3], [2, 3, 1]])
+        creator.create_topics([topic])["in"].result(30)
+        with RunningWorker(app, bootstrap, tmp_path / "first") as first:
+            first.wait_until(lambda: bool(send((0, 1), len(sent) // 2) or counted()), "a window")
+        held_second = max(sent) + 1
+        send((0, 1), held_second)
+        cluster.brokers[2].kill()
+        wait_until(lambda: leader() not in (2, -1), what="a new leader")
+        with RunningWorker(app, bootstrap, tmp_path / "second") as second:
+            until_s = time.monotonic() + 9
+            wait_until(lambda: send((0,), held_second + 5) or time.monotonic() > until_s)
+            send((1,), held_second + 1)
+            total = len(sent)
+            send((0, 1), held_second + 10)
+            second.wait_until(lambda: bool(noted_losses() - losses) or counted() == total, "all")
+    assert set(noted_losses() - losses) == (set() if is_told else {"late"})
