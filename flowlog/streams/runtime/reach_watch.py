@@ -36,7 +36,7 @@ REPORTED_S: Final = 5.0
 CUT_OFF_S: Final = 15.0
 """Longer than a cluster takes, by default, to replace a broker that has failed."""
 PATIENCE_MAX_S: Final = 300.0
-LOOKUP_S: Final = 30.0
+LOOKUP_S: Final = 10.0
 """How often the brokers that it needs are looked up while all of them answer."""
 
 ReadWorker = Callable[[str, str], WorkerReport | str]
