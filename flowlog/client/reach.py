@@ -31,7 +31,7 @@ class Broker(NamedTuple):
 def needed_brokers(
     cluster: Cluster, topics: Collection[str], coordinators: Iterable[CoordinatorOf]
 ) -> set[Broker]:
-    """The leaders of these topics, and these coordinators. None if only librdkafka can connect."""
+    """The leaders of these topics, and these coordinators; empty if only librdkafka can connect."""
     wire = cluster.wire
     if not wire.is_direct:
         return set()
@@ -47,7 +47,7 @@ def needed_brokers(
 
 
 def silent_brokers(cluster: Cluster, brokers: Collection[Broker]) -> set[Broker]:
-    """Those of these brokers that do not respond within the time limit."""
+    """The given brokers that do not respond within the time limit."""
     pin, since_s = cluster.wire.pin, time.monotonic() - HEARD_S
     quiet = [broker for broker in brokers if pin.contact(broker.address).heard_s < since_s]
     if not quiet:
@@ -64,7 +64,7 @@ def silent_brokers(cluster: Cluster, brokers: Collection[Broker]) -> set[Broker]
 
 
 def running_brokers(cluster: Cluster, brokers: Collection[Broker]) -> set[Broker]:
-    """Those of these brokers that the active controller has heard from lately.
+    """The given brokers that the active controller has heard from lately.
 
     If the cluster does not say, that is all of them: a broker that it has not heard from for some
     seconds leads nothing. Raises `ClientError` if no controller is active.

@@ -341,10 +341,10 @@ class Admin(LogAccess, Protocol):
         """The leaders of these topics, and the coordinators of the group and of the id, if any."""
 
     def silent_brokers(self, brokers: Collection[Broker]) -> set[Broker]:
-        """Those of these brokers that do not respond."""
+        """The given brokers that do not respond."""
 
     def running_brokers(self, brokers: Collection[Broker]) -> set[Broker]:
-        """Those of these brokers that the cluster hears from. It fails without an active controller."""
+        """The given brokers that the cluster hears from. It fails without an active controller."""
 
     # Topics
 

@@ -38,12 +38,12 @@ class Lease(Protocol):
 
     @property
     def is_in_doubt(self) -> bool:
-        """They may have, but the controller may also be in an election."""
+        """Whether others may lead by now, unless the voters are only electing a controller."""
         ...
 
     @property
     def is_cut_off(self) -> bool:
-        """Clients are to look for them. All shards are loaded anew before this ends."""
+        """Whether clients must look for other brokers. All shards are loaded anew before this ends."""
         ...
 
 

@@ -154,9 +154,9 @@ class ClusterState:
         cut = links.cut()
         behind_cuts = {node for pair in cut for node in pair}
         alone = [
-            one
-            for one in links.reports
-            if one.sends_clients_away and one.node_id not in behind_cuts
+            report
+            for report in links.reports
+            if report.sends_clients_away and report.node_id not in behind_cuts
         ]
         behind_cuts.update(report.node_id for report in alone)
         if self.quorum is None:
@@ -167,7 +167,9 @@ class ClusterState:
         else:
             found = self.quorum.problems(now_ms, behind_cuts)
         running = {broker.node_id for broker in self.brokers if not broker.is_away} | behind_cuts
-        found += [self._absence_of(one) for one in self.brokers if one.node_id not in running]
+        found += [
+            self._absence_of(broker) for broker in self.brokers if broker.node_id not in running
+        ]
         adding = {(move.topic, move.partition): move.adding for move in self.moves}
         for partition in self.partitions:
             name = f"{partition.topic}-{partition.partition}"
@@ -232,7 +234,8 @@ class ClusterAdmin:
 
     def links(self, brokers: Iterable[Broker]) -> Links:
         """Which of the brokers run, and whom each of them cannot reach."""
-        return ask_for_links(self._wire.settings, {one.node_id: one.address for one in brokers})
+        addresses = {broker.node_id: broker.address for broker in brokers}
+        return ask_for_links(self._wire.settings, addresses)
 
     def problems(self, now_ms: int, state: ClusterState | None = None) -> list[Problem]:
         """The health problems, including those that only each broker itself can show."""
@@ -344,7 +347,8 @@ class ClusterAdmin:
     def _best_informed(self, brokers: Sequence[Broker], cut_off: int) -> Target:
         """A broker that is in contact with the controller; without one, the one that is cut off."""
         reports = self.links(brokers).reports
-        node = next((one.node_id for one in reports if not one.sends_clients_away), cut_off)
+        informed = (report.node_id for report in reports if not report.sends_clients_away)
+        node = next(informed, cut_off)
         return next((broker.address for broker in brokers if broker.node_id == node), ANY)
 
     def _partitions(self) -> list[PartitionState]:

@@ -52,12 +52,12 @@ def ask_for_links(settings: ClientSettings, brokers: Mapping[int, Address]) -> L
         def answers(request: Any, asked: Mapping[int, Address], last: int) -> dict[int, Any]:
             outcomes = wire.call_each(dict.fromkeys(asked.values(), request), (0, last))
             found = ((node, outcomes[address]) for node, address in sorted(asked.items()))
-            return {node: one for node, one in found if not isinstance(one, ClientError)}
+            return {node: answer for node, answer in found if not isinstance(answer, ClientError)}
 
         running = answers(messages.api_versions.ApiVersionsRequest(), brokers, 0)
         request = messages.describe_cluster.DescribeClusterRequest(include_links=True)
         described = answers(request, {node: brokers[node] for node in running}, 2)
-    reports = {node: report for node, one in described.items() if (report := report_in(one))}
+    reports = {node: report for node, answer in described.items() if (report := report_in(answer))}
     moved = {node for node, report in reports.items() if report.node_id != node}
     return Links(
         frozenset(running.keys() - moved),

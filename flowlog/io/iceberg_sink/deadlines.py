@@ -55,7 +55,7 @@ def with_timeouts(uri: str) -> str:
     return f"{uri}{'&' if separator else '?'}{urlencode(added)}" if added else uri
 
 
-class _RestCatalog(RestCatalog):  # type: ignore[misc]
+class _RestCatalog(RestCatalog):  # type: ignore[misc]  # mypy sees this base as Any
     """A REST catalog whose requests have timeouts. It overrides two private methods."""
 
     def _config_headers(self, session: Any) -> None:
@@ -73,7 +73,7 @@ class _RestCatalog(RestCatalog):  # type: ignore[misc]
         return session
 
 
-class _LoginWithDeadline(AuthManagerAdapter):  # type: ignore[misc]
+class _LoginWithDeadline(AuthManagerAdapter):  # type: ignore[misc]  # mypy sees this base as Any
     """The login of a catalog with the property `auth`, which asks for its token outside the session.
 
     That request cannot be given a timeout, so one that hangs is left behind in its thread.

@@ -87,7 +87,7 @@ class ReachWatch:
         return own
 
     def follow(self, links: Links) -> None:
-        """Watch the brokers that this session needs."""
+        """Watch the brokers that these clients need, from now on."""
         self._links, self._next_lookup_s = links, -inf
 
     def start(self, transport: Transport) -> None:
@@ -163,7 +163,9 @@ class ReachWatch:
 
     def _look_up_workers(self, links: Links) -> None:
         positions = links.quick_admin.positions(links.app).values()
-        self._addresses = {one.member: one.owner for one in positions if one.member}
+        self._addresses = {
+            position.member: position.owner for position in positions if position.member
+        }
 
     def _maybe_make_way(self, links: Links, silent: Collection[Broker]) -> None:
         running = links.quick_admin.running_brokers(silent)
@@ -209,7 +211,8 @@ class ReachWatch:
             members = links.quick_admin.members(links.app)
         except ClientError:
             return None
-        return [one.member_id for one in members if one.member_id != links.input.member_id()]
+        own_id = links.input.member_id()
+        return [member.member_id for member in members if member.member_id != own_id]
 
 
 def _names(brokers: Collection[Broker]) -> str:

@@ -140,7 +140,7 @@ class _Scenario:
             for worker in self._deployment.workers.values():
                 if worker.is_running:
                     worker.running()  # It fails if the worker has ended by itself.
-            time.sleep(1)
+            time.sleep(1)  # The pause between two polls of `unmet`.
         return problems
 
     def _order_count_in(self, seconds: float) -> int:

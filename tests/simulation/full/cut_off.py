@@ -246,7 +246,7 @@ def a_deposed_coordinator_never_gives_an_old_offset() -> None:
             scene.cut()
             image = scene.others[0].node.controller.image  # type: ignore[union-attr]  # it runs
             me = scene.broker.node_id
-            scene.site.wait(lambda: image.brokers[me].is_fenced, "fence")  # noqa: B023
+            scene.site.wait(lambda: image.brokers[me].is_fenced, "fence")  # noqa: B023 - it is called at once
             assert isinstance(scene.committed(), ErrorCode)
             assert scene.end_error() is ErrorCode.not_leader_or_follower
             scene.commit(2)

@@ -58,7 +58,7 @@ class MemoryAdmin(Admin):
     def needed_brokers(
         self, topics: Collection[str], group: str, transactional_id: str
     ) -> set[Broker]:
-        """None: a cluster in memory has no network."""
+        """No broker: a cluster in memory has no network."""
         return set()
 
     def silent_brokers(self, brokers: Collection[Broker]) -> set[Broker]:
