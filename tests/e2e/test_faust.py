@@ -37,6 +37,15 @@ def packages() -> Path:
         skip_unless_ci(reason)
 
 
+def wait_for_line(worker: Process, text: str) -> None:
+    wait_until(
+        lambda: text in worker.log or worker.poll() is not None,
+        what=f"logging {text!r}",
+        explain=lambda: worker.log,
+    )
+    assert text in worker.log, worker.log
+
+
 def test_a_faust_app_creates_its_topics_and_restores_its_table(
     packages: Path,
     flowlog_broker: AnyBroker,
@@ -55,11 +64,13 @@ def test_a_faust_app_creates_its_topics_and_restores_its_table(
 
     def add_order(total: int, *, expected: str) -> None:
         order = json.dumps({"customer": "ada", "total": total}).encode()
-        client.produce(topic, [Outgoing(value=order)])
-        command = [sys.executable, PROGRAMS / "shop.py", "worker", "--loglevel", "warn"]
+        command = [sys.executable, PROGRAMS / "shop.py", "worker", "--without-web", "-l", "info"]
         log_path = tmp_path / f"{total}.log"
         with Process(command, log_path, cwd=tmp_path, env=os.environ | variables) as worker:
-            wait_until(lambda: "has spent" in worker.log or worker.poll() is not None)
+            # Faust empties its queues when a restore ends, and loses an order that has just arrived.
+            wait_for_line(worker, "Worker ready")
+            client.produce(topic, [Outgoing(value=order)])
+            wait_for_line(worker, "has spent")
             assert expected in worker.log
             wait_until(has_committed_all, what="committing", explain=lambda: worker.log)
             worker.stop()

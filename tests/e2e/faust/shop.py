@@ -1,4 +1,4 @@
-"""A Faust app with a table: python shop.py worker. It prints each customer's new total."""
+"""A Faust app with a table: python shop.py worker --without-web. It prints each customer's new total."""
 
 import os
 
@@ -15,7 +15,6 @@ app = faust.App(
     f"{topic}-app",
     broker=f"kafka://{os.environ['BOOTSTRAP']}",
     topic_partitions=1,
-    web_enabled=False,
     broker_commit_interval=0.1,
 )
 orders = app.topic(topic, value_type=Order)
