@@ -37,8 +37,7 @@ def _check(name: str, direction: Direction, message: Any) -> None:
         if (name, version) in DROPPED_VERSIONS:  # kio has no class for it.
             continue
         kio_message = to_kio(expected, kio_class(name, version, direction))
-        if name in ("describe_cluster", "describe_log_dirs", "fetch", "list_offsets", "vote"):
-            data = write_message(name, version, direction, _without_own_fields(message))
+        data = write_message(name, version, direction, _without_own_fields(message))
         assert data == kio_write(kio_message), f"v{version}"
         assert kio_read(name, version, direction, data) == kio_message, f"v{version}"
 
