@@ -19,8 +19,9 @@ from typing import Final
 import anyio
 
 from flowlog.base.clock import SystemClock
+from flowlog.base.file_locks import try_lock, unlocking
 from flowlog.base.object_store import ObjectStore
-from flowlog.base.object_store.folder import open_private, sync_folder, try_lock
+from flowlog.base.object_store.folder import open_private, sync_folder
 from flowlog.base.text_files import data_path
 from flowlog.broker.admin.topics import INTERNAL_TOPICS, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -139,7 +140,7 @@ def _unfinished(data_dir: Path) -> Iterator[None]:
             f"{data_dir} is not empty: it has {min(others)!r}",
             hint="a restore needs a new data directory",
         )
-    with open_private(mark) as file:
+    with unlocking(open_private(mark)) as file:
         if not try_lock(file):
             raise ConfigError(f"another restore into {data_dir} is running")
         sync_folder(data_dir)

@@ -13,7 +13,6 @@ starts its own. Commands take turns, because each ends its broker without regard
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shlex
 import tempfile
@@ -26,6 +25,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from flowlog.base.file_locks import try_lock, unlock
 from flowlog.base.logs import app_argument, set_app_argument
 from flowlog.base.text_files import data_path
 from flowlog.client.settings import ClientSettings, named_by_option
@@ -169,16 +169,12 @@ class FolderLock:
     def close(self) -> None:
         if self._is_held:
             os.ftruncate(self._descriptor, 0)
-            fcntl.flock(self._descriptor, fcntl.LOCK_UN)  # A forked child would keep it.
+            unlock(self._descriptor)
         os.close(self._descriptor)
 
     def _try_lock(self) -> bool:
-        try:
-            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return False
-        self._is_held = True
-        return True
+        self._is_held = try_lock(self._descriptor)
+        return self._is_held
 
     def _holder(self) -> Holder | None:
         """Read who holds the lock. None while it is being written."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import time
 from collections.abc import Iterator
@@ -12,6 +11,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import BinaryIO, Final
 from uuid import uuid4
+
+from flowlog.base.file_locks import lock, try_lock, unlocking
 
 from . import (
     CHUNK_BYTES,
@@ -82,10 +83,10 @@ class FolderStore:
         with (
             self._staged(f"{self._scratch}/{uuid4().hex}{TEMPORARY}", content, target) as staged,
             suppress(FileNotFoundError),
-            target.open("r+b") as present,
+            unlocking(target.open("r+b")) as present,
         ):
             self._sweep_once()
-            fcntl.flock(present, fcntl.LOCK_EX)
+            lock(present, wait=True)
             # Read by name: the lock's last holder may have put another file there.
             if _version(present.read()) == version == _version(target.read_bytes()):
                 staged.rename(target)
@@ -158,7 +159,7 @@ class FolderStore:
         with _named(self._root):
             self._make_folder(self._root)
             file = open_private(self._root / LOCK)
-        with file:
+        with unlocking(file):
             with _named(self._root / LOCK):
                 if not try_lock(file):
                     raise StoreBusyError(f"{self.name} is in use by another writer")
@@ -244,15 +245,6 @@ def check_writable(folder: str) -> None:
 def open_private(path: Path) -> BinaryIO:
     """Create or empty a file that only its owner can read."""
     return open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600))
-
-
-def try_lock(file: BinaryIO) -> bool:
-    """Lock the file until it is closed; False if another process has."""
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
 
 
 def sync_folder(path: Path) -> None:

@@ -38,9 +38,10 @@ from typing import IO, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from flowlog.base.file_locks import try_lock, unlocking
 from flowlog.base.object_store import ObjectStoreError
 from flowlog.base.object_store.errors import FILE_HINTS
-from flowlog.base.object_store.folder import check_writable, sync_folder, try_lock
+from flowlog.base.object_store.folder import check_writable, sync_folder
 from flowlog.streams.connectors.protocols import ConnectorError
 
 from .access import copy_access, limit_folder
@@ -121,7 +122,7 @@ class StoredFile:
             self.folder.mkdir(parents=True, exist_ok=True)
             sync_folder(self.path.parent)
         end_s = time.monotonic() + LOCK_WAIT_S
-        with (self.folder / "lock").open("ab") as file:
+        with unlocking((self.folder / "lock").open("ab")) as file:
             while not try_lock(file):
                 if time.monotonic() > end_s:
                     raise TimeoutError(f"another worker is writing {self.path}")

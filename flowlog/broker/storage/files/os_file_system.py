@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from queue import SimpleQueue
 from typing import Final
 
+from flowlog.base import file_locks
 from flowlog.records.batch import Buffer
 
 from . import shared_pages
@@ -196,8 +197,7 @@ class OsLock:
 
     def release(self) -> None:
         self._spare.release()
-        for fd in self._fds:
-            os.close(fd)
+        _unlock_and_close(self._fds)
 
 
 class OsFiles:
@@ -306,15 +306,20 @@ class OsFiles:
     def lock(self, path: str) -> Lock:
         fds = [self._open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)]
         try:
-            fcntl.flock(fds[0], fcntl.LOCK_EX | fcntl.LOCK_NB)
+            file_locks.lock(fds[0], wait=False)
             fds.append(self._open(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY))
             _maybe_lock_directory(fds[1])
         except OSError:
-            for fd in fds:
-                os.close(fd)
+            _unlock_and_close(fds)
             raise
         self._spare.hold()
         return OsLock(fds, self._spare)
+
+
+def _unlock_and_close(fds: Sequence[int]) -> None:
+    for fd in fds:
+        file_locks.unlock(fd)
+        os.close(fd)
 
 
 def _maybe_lock_directory(fd: int) -> None:
@@ -323,7 +328,7 @@ def _maybe_lock_directory(fd: int) -> None:
     Not every file system has locks for directories; raises BlockingIOError if it is taken.
     """
     try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        file_locks.lock(fd, wait=False)
     except BlockingIOError:
         raise
     except OSError:
