@@ -1,7 +1,7 @@
 """Locks on files and directories, by which processes keep out of each other's way.
 
-Closing a file does not end its lock while a forked child has a copy of the descriptor. Every child has
-one for a moment, also if it runs another program. So a holder unlocks before it closes.
+Closing a file does not end its lock while a forked child has a copy of the descriptor. Even a child
+that runs another program has that copy until `exec`. So a holder unlocks before it closes.
 """
 
 from __future__ import annotations

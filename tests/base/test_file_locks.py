@@ -25,7 +25,7 @@ def data_directory(folder):
 
 @contextmanager
 def failing_restore(folder):
-    """One that succeeds deletes the file that it has locked."""
+    """A restore that fails, because a successful one deletes the file that it has locked."""
     with suppress(InterruptedError), _unfinished(folder):
         yield
         raise InterruptedError
@@ -40,7 +40,7 @@ HOLDERS = {
 
 
 def child_with_descriptors_in(folder):
-    """It has the copies that a child has after `fork`, until it calls `exec`."""
+    """A child that shares our open files in the folder, as any does between `fork` and `exec`."""
     files = {path.stat().st_ino for path in (folder, *folder.rglob("*"))}
     shared = []
     for number in map(int, os.listdir("/dev/fd")):
