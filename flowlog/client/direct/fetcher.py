@@ -67,6 +67,7 @@ class Fetcher:
         reset: int | None = None,
         committed_only: bool = True,
         timeout_s: float | None = None,
+        unhurried: Collection[str] = (),
     ) -> None:
         """Raises `ConfigError` if the settings cannot be used.
 
@@ -74,6 +75,7 @@ class Fetcher:
             reset: `BEGINNING` or `END`, in place of `auto.offset.reset`.
             committed_only: False also gives the records of open and aborted transactions.
             timeout_s: see `Brokers`.
+            unhurried: topics whose new records may arrive late; see `fetching`.
         """
         self.brokers = Brokers(settings, timeout_s=timeout_s)
         """The caller may send its own requests there too."""
@@ -92,7 +94,12 @@ class Fetcher:
         self._cursors: dict[TopicPart, Cursor] = {}
         """In the order of their turns."""
         self._fetching = Fetching(
-            self.brokers, self._cursors, limits, self._reset, committed_only=committed_only
+            self.brokers,
+            self._cursors,
+            limits,
+            self._reset,
+            committed_only=committed_only,
+            unhurried=unhurried,
         )
 
     # What to read

@@ -6,6 +6,9 @@ Each leader has two connections, with one request on each. Partitions that are r
 share a fetch that the broker parks until records arrive. All others use the quick connection, so a
 backlog, a seek or a resume never waits behind that one. There are no fetch sessions.
 
+A partition of an *unhurried* topic that is read to its end joins a parked fetch at most once in
+`REST_MS`. So a steady trickle of its records costs one response in that time, and not one for each.
+
 A fetch names the epoch of the last batch, so that the leader reports a truncated log (KIP-595).
 
 With a rack, a leader may name a follower to read from. Only leaders know where a log ends, so the
@@ -16,7 +19,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import Any, Final, Literal
@@ -48,6 +51,8 @@ QUICK: Final = "quick fetch"
 PARKED: Final = "parked fetch"
 LINGER_MS: Final = 10
 """How long a quick fetch waits for partitions that reached their end while the other was parked."""
+REST_MS: Final = 100
+"""As long as the default commit interval, so that a worker commits its offsets about as soon."""
 OVERDUE_S: Final = 0.5
 """After this silence, and again and again, the metadata may name a new leader."""
 MISSING_S: Final = 10.0
@@ -121,6 +126,7 @@ class Fetching:
         reset: int,
         *,
         committed_only: bool,
+        unhurried: Collection[str],
     ) -> None:
         self.jumps: list[Jump] = []
         self.errors: list[ClientError] = []
@@ -130,6 +136,7 @@ class Fetching:
         self._brokers, self._cursors, self._limits, self._reset = brokers, cursors, limits, reset
         self._requests: dict[tuple[int, str], _Request] = {}
         self._committed_only = committed_only
+        self._unhurried = unhurried
         self._metadata_count = 0
         self._next_refresh_s = self._rackless_until_s = -inf
         self._rack = brokers.settings.text("client.rack")
@@ -156,7 +163,7 @@ class Fetching:
         share = max(SHARE_MIN_BYTES, self._limits.buffer_bytes // max(1, len(self._cursors)))
         share = min(share, self._limits.partition_bytes)
         by_node: dict[int, list[Cursor]] = {}
-        expected_s = now_s + self._parked_ms / 1000
+        expected_s, parked_ms = now_s + self._parked_ms / 1000, self._parked_ms
         for cursor in self._cursors.values():
             if cursor.is_paused or cursor.error or cursor.buffered_bytes >= share:
                 cursor.expected_s = inf
@@ -167,6 +174,9 @@ class Fetching:
                 cursor.expected_s = min(cursor.expected_s, expected_s)
                 if now_s < cursor.retry_s:
                     next_s = min(next_s, cursor.retry_s)
+                elif may_wait and now_s < (rested_s := self._rested_s(cursor)):
+                    next_s, parked_ms = min(next_s, rested_s), min(parked_ms, REST_MS)
+                    cursor.expected_s = inf
                 elif (node_id := self._leader_of(cursor, now_s)) is not None:
                     source = node_id if cursor.replica is None else cursor.replica
                     by_node.setdefault(source, []).append(cursor)
@@ -174,7 +184,7 @@ class Fetching:
                 self._next_refresh_s = now_s + OVERDUE_S
                 self._brokers.refresh()
         for node_id, cursors in by_node.items():
-            self._send_to(node_id, cursors, share, may_wait=may_wait)
+            self._send_to(node_id, cursors, share, parked_ms, may_wait=may_wait)
         if any(request.pending.is_done for request in self._requests.values()):
             return now_s
         return min(next_s, now_s + OVERDUE_S)
@@ -182,6 +192,13 @@ class Fetching:
     @property
     def _parked_ms(self) -> int:
         return max(self._limits.wait_ms, min(self.poll_ms, self._limits.long_wait_ms))
+
+    def _is_unhurried(self, cursor: Cursor) -> bool:
+        return cursor.is_caught_up and cursor.part[0] in self._unhurried
+
+    def _rested_s(self, cursor: Cursor) -> float:
+        """The time before which a partition is left out of fetches."""
+        return cursor.confirmed_s + REST_MS / 1000 if self._is_unhurried(cursor) else -inf
 
     def hurry(self, cursor: Cursor) -> None:
         """Have a partition's next response come without waiting for records."""
@@ -232,13 +249,19 @@ class Fetching:
 
     # Requests
 
-    def _send_to(self, node_id: int, cursors: list[Cursor], share: int, *, may_wait: bool) -> None:
+    def _send_to(
+        self, node_id: int, cursors: list[Cursor], share: int, parked_ms: int, *, may_wait: bool
+    ) -> None:
         quick = self._requests.get((node_id, QUICK))
         is_lingering = quick is not None and quick.wait_ms > 0  # Wait for it, and park them all.
         caught_up = [cursor for cursor in cursors if cursor.is_caught_up] if may_wait else []
         if caught_up and not is_lingering and (node_id, PARKED) not in self._requests:
-            self._fetch(node_id, PARKED, caught_up, self._parked_ms, share)
+            self._fetch(node_id, PARKED, caught_up, parked_ms, share)
             cursors = [cursor for cursor in cursors if not cursor.is_caught_up]
+        elif may_wait:
+            for cursor in filter(self._is_unhurried, cursors):
+                cursor.expected_s = inf  # It waits for the next parked fetch.
+            cursors = [cursor for cursor in cursors if not self._is_unhurried(cursor)]
         if quick is not None or not cursors:
             return
         if unplaced := [cursor for cursor in cursors if cursor.fetch_offset < 0]:

@@ -6,6 +6,7 @@ import random
 import threading
 from collections import defaultdict
 from contextlib import ExitStack, closing
+from dataclasses import replace
 
 import pytest
 from kio.schema.errors import ErrorCode
@@ -365,3 +366,44 @@ def test_a_single_poll_gets_what_the_leader_has_and_leaves_no_request(read, log)
     found = reading.fetcher.poll_once(DEADLINE_S, limit=10)
     assert ([one.value() for one in found.records[PART]], found.ends) == ([b"a", b"b"], {PART: 2})
     assert not reading.fetcher._fetching._requests
+
+
+def test_an_unhurried_topic_is_read_to_its_end_at_once_and_then_only_after_a_rest(
+    server, read, monkeypatch
+):
+    monkeypatch.setattr(fetching, "REST_MS", 10**9)
+    unhurried, urgent = ScriptedTopic(server), ScriptedTopic(server)
+    by_id, other = {unhurried.id: unhurried, urgent.id: urgent}, ("urgent", 0)
+    server.topics = [topic_row("t", unhurried.id, (1, 0)), topic_row("urgent", urgent.id, (1, 0))]
+
+    def fetch_both(request):
+        response, *rest = (
+            by_id[topic.topic_id].fetch(replace(request, topics=[topic]))
+            for topic in request.topics
+        )
+        response.responses += [topic for more in rest for topic in more.responses]
+        return response
+
+    server.handlers[FETCH] = fetch_both
+    log = unhurried.logs[0]
+    log.write(b"a")
+    log.write(b"b")
+    reading = read({PART: 0, other: 0}, {"max.partition.fetch.bytes": "1"}, unhurried=["t"])
+    assert reading.values_to(2) == [b"a", b"b"]
+    log.write(b"c")
+    for end in range(1, 4):
+        urgent.logs[0].write(b"now")
+        assert reading.values_to(end, other) == [b"now"]
+    assert PART not in reading.records
+    assert not reading.fetcher.cut_off([PART], -DEADLINE_S), "no response is due"
+
+    wait_until(
+        lambda: PART in reading.records,
+        step=lambda: (reading.fetcher.ask_leaders([PART]), reading.poll()),
+    )
+    assert reading.values_to(3) == [b"c"]
+
+    log.write(b"d")
+    reading.fetcher.unassign([other])  # No other partition of its leader causes a fetch.
+    monkeypatch.setattr(fetching, "REST_MS", 50)
+    assert reading.values_to(4) == [b"d"]
