@@ -15,6 +15,7 @@ import os
 import socket
 import threading
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -25,7 +26,7 @@ from flowlog.streams.errors import StateError, StoreClosedError
 from flowlog.streams.formats import FORMAT, check_format
 
 from .budget import StateMemory
-from .rocks_snapshot import KeySpace, RocksSnapshot
+from .rocks_snapshot import AFTER_GUESTS, GUESTS, KeySpace, RocksSnapshot, iterator_below
 
 log: Final = logging.getLogger("flowlog.streams.state")
 
@@ -127,6 +128,23 @@ class Database:
         except Exception as error:
             raise self.failure(error, "written") from error
         self._has_unflushed = True
+
+    def delete_guests(self, kept: Iterable[KeySpace]) -> None:
+        """Delete the keys of all stores except the host and these. No store may be open."""
+        from rocksdict import WriteBatch
+
+        heads = sorted(space.head for space in kept)
+        begins, ends = [GUESTS, *(head + b"\xff" for head in heads)], [*heads, AFTER_GUESTS]
+        for begin, end in zip(begins, ends, strict=True):
+            if self._has_keys(begin, end):
+                batch = WriteBatch(raw_mode=True)
+                batch.delete_range(begin, end)
+                self.write(batch)
+
+    def _has_keys(self, begin: bytes, end: bytes) -> bool:
+        iterator = iterator_below(self.db, end)
+        iterator.seek(begin)
+        return bool(iterator.valid())
 
     def snapshot(self, space: KeySpace) -> RocksSnapshot:
         with self.lock:

@@ -35,8 +35,19 @@ _TaskKey = tuple[Sequence[str], int]
 class StoreFolders:
     """The opener of the stores in an app's folder. Any thread may call it."""
 
-    def __init__(self, folder: Path, memory: StateMemory, tasks: Iterable[Collection[str]]) -> None:
-        """`tasks`: the names of the stores of each sub-topology. Any other store is alone."""
+    def __init__(
+        self,
+        folder: Path,
+        memory: StateMemory,
+        tasks: Iterable[Collection[str]],
+        *,
+        deletes_former_guests: bool = False,
+    ) -> None:
+        """`tasks`: the names of the stores of each sub-topology. Any other store is alone.
+
+        `deletes_former_guests`: the rows of stores that have left a task go, since no erasure would reach them.
+        """
+        self._deletes_former_guests = deletes_former_guests
         self._folder, self._memory = folder, memory
         self.set_tasks(tasks)
         self._databases = WeakValueDictionary[_TaskKey, Database]()
@@ -77,6 +88,12 @@ class StoreFolders:
         small = [name for name in others if _size(self._path(name, partition)) <= COPIED_BYTES_MAX]
         path = self._path(host, partition)
         database = Database(path, self._memory, store_count=len(names))
+        if self._deletes_former_guests and host in self._neighbors:
+            try:
+                database.delete_guests(map(guest_space, names))
+            except StateError:
+                database.close()
+                raise
         if not small:
             return database
         with closing(database), ExitStack() as guests:

@@ -49,11 +49,14 @@ class KeySpace:
 
 
 HOST_SPACE: Final = KeySpace.after(b"")
+GUESTS: Final = b"z"
+"""The first byte of the keys of all other stores."""
+AFTER_GUESTS: Final = b"{"
 
 
 def guest_space(name: str) -> KeySpace:
     """The key space of a store that lives in the database of another."""
-    return KeySpace.after(b"z" + blake2b(name.encode(), digest_size=8).digest())
+    return KeySpace.after(GUESTS + blake2b(name.encode(), digest_size=8).digest())
 
 
 def iterator_below(db: Any, end: bytes) -> Any:

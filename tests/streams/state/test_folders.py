@@ -90,6 +90,19 @@ def test_a_task_keeps_its_rows_when_a_store_is_added_before_the_others(tmp_path)
     assert databases(tmp_path) == ["c"]
 
 
+@pytest.mark.parametrize("leaving", "abcd")
+@pytest.mark.parametrize("deletes", [True, False])
+def test_a_worker_deletes_the_rows_that_a_split_task_leaves_behind(tmp_path, leaving, deletes):
+    for name in "abcd":
+        fill(opener(tmp_path, "abcd")(name, 0), name)
+    tasks = leaving, "abcd".replace(leaving, "")
+    [staying] = (names for names in tasks if "a" in names)
+    folders = StoreFolders(tmp_path, StateMemory(), tasks, deletes_former_guests=deletes)
+    folders.open_store("a", 0).close()
+    kept = "".join(name for name in "abcd" if is_filled(opener(tmp_path, "abcd")(name, 0), name))
+    assert kept == (staying if deletes else "abcd")
+
+
 def test_a_small_store_of_an_earlier_release_moves_and_a_large_one_stays(tmp_path):
     for name in "abc":
         fill(RocksStore(tmp_path / name / "0"), name)
