@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar, overload
@@ -22,7 +22,7 @@ from flowlog.streams.connection.kafka import KafkaConnection
 from flowlog.streams.connection.live_catch_up import LiveCatchUp
 from flowlog.streams.connection.ranking_feed import RankingFeed
 from flowlog.streams.connection.records import Record, Sent
-from flowlog.streams.connection.sending import encode_record, send_record
+from flowlog.streams.connection.sending import encode_record, send_record, with_token
 from flowlog.streams.connection.sources import TableChanges, TopicRecords
 from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
 from flowlog.streams.durations import Duration, to_ms
@@ -35,6 +35,7 @@ from flowlog.streams.queries.reading import (
     Reader,
     Scan,
     Window,
+    WriteWait,
     listed_keys,
     naming_versions,
     read_options,
@@ -43,8 +44,10 @@ from flowlog.streams.queries.reading import (
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.queries.texts import Time
 from flowlog.streams.queries.version_tables import VersionSwitchedError
+from flowlog.streams.queries.write_tokens import After
 from flowlog.streams.records import Headers, Tombstone, Windowed
 from flowlog.streams.runnable import check_part
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 if TYPE_CHECKING:
     import polars
@@ -103,7 +106,8 @@ class Client:
         if value is None and target is not topic:
             value = Tombstone
         record = encode_record(target, value, key, timestamp, headers)
-        return send_record(self._connection, target, record).result()
+        sent = send_record(self._connection, target, record).result()
+        return with_token(self._connection, target.name, sent)
 
     def forget(
         self,
@@ -127,7 +131,13 @@ class Client:
 
     @overload
     def get(
-        self, table: Table[K, V], key: K, *, stale_ok: bool = False, wait: Duration = WAIT
+        self,
+        table: Table[K, V],
+        key: K,
+        *,
+        after: After = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
     ) -> V | None: ...
     @overload
     def get(
@@ -137,6 +147,7 @@ class Client:
         *,
         at: Time | None = None,
         version: int | None = None,
+        after: After = None,
         wait: Duration = WAIT,
     ) -> V: ...
     def get(
@@ -144,6 +155,7 @@ class Client:
         table: Table[K, V] | Aggregate[K, V],
         key: K,
         *,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
         at: Time | None = None,
@@ -156,6 +168,7 @@ class Client:
                 hint="client.windows(table, key) reads a key's windows",
             )
         self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
+        self._wait_for(after, table._as_node(), wait, [key])
         if isinstance(table, Aggregate):
             calls = commands_of(self._connection, table._node)
             state: V = (
@@ -167,7 +180,7 @@ class Client:
         if at is not None or version is not None:
             raise ConfigError("a table has only its latest rows", hint="leave out at= and version=")
         reader = Reader[K, V](table._as_node(), self._queries())
-        return reader.values([key], read_options(wait, stale_ok))[0]
+        return reader.values([key], read_options(wait, stale_ok, after))[0]
 
     @overload
     def get_many(
@@ -175,32 +188,47 @@ class Client:
         table: Table[K, V],
         keys: Iterable[K],
         *,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> list[V | None]: ...
     @overload
     def get_many(
-        self, table: Aggregate[K, V], keys: Iterable[K], *, wait: Duration = WAIT
+        self,
+        table: Aggregate[K, V],
+        keys: Iterable[K],
+        *,
+        after: After = None,
+        wait: Duration = WAIT,
     ) -> list[V]: ...
     def get_many(
         self,
         table: Table[K, V] | Aggregate[K, V],
         keys: Iterable[K],
         *,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> list[V | None] | list[V]:
         """Read several keys at once; see `Table.get_many` and `Aggregate.get_many`."""
         self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
+        wanted = listed_keys(keys)
+        self._wait_for(after, table._as_node(), wait, wanted)
         if isinstance(table, Aggregate):
             calls = commands_of(self._connection, table._node)
-            return calls.states(listed_keys(keys), self._queries(), wait)
+            return calls.states(wanted, self._queries(), wait)
         reader = Reader[K, V](table._as_node(), self._queries())
-        return reader.values(listed_keys(keys), read_options(wait, stale_ok))
+        return reader.values(wanted, read_options(wait, stale_ok, after))
 
     @overload
     def ask(
-        self, table: Table[K, V], key: K, *, stale_ok: bool = False, wait: Duration = WAIT
+        self,
+        table: Table[K, V],
+        key: K,
+        *,
+        after: After = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
     ) -> Answer[V | None]: ...
     @overload
     def ask(
@@ -211,6 +239,7 @@ class Client:
         since: Time | None = None,
         until: Time | None = None,
         limit: int | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Answer[list[Window[V]]]: ...
@@ -222,11 +251,13 @@ class Client:
         since: Time | None = None,
         until: Time | None = None,
         limit: int | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Answer[Any]:
         """Like `get` or `windows`, with where the answer comes from; see `Table.ask`."""
-        reader, options = self._reader(table), read_options(wait, stale_ok)
+        reader, options = self._reader(table), read_options(wait, stale_ok, after)
+        reader.after(after, wait, [key]).wait()
         if isinstance(table, WindowedTable):
             return reader.windows(reader.query(key, since, until), options, limit)
         _refuse_options_of_windows(table, since=since, until=until, limit=limit)
@@ -240,13 +271,21 @@ class Client:
         since: Time | None = None,
         until: Time | None = None,
         limit: int | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> list[Window[V]]:
         """Read a key's windows; see `WindowedTable.windows`."""
         self._check(table, WindowedTable, "a table with windows")
         answer = self.ask(
-            table, key, since=since, until=until, limit=limit, stale_ok=stale_ok, wait=wait
+            table,
+            key,
+            since=since,
+            until=until,
+            limit=limit,
+            after=after,
+            stale_ok=stale_ok,
+            wait=wait,
         )
         warn_if_incomplete(table.name, answer.complete_since)
         return answer.value
@@ -260,6 +299,7 @@ class Client:
         from_key: K | None = None,
         to_key: K | None = None,
         limit: int | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Scan[tuple[K, V]]: ...
@@ -274,6 +314,7 @@ class Client:
         since: Time | None = None,
         until: Time | None = None,
         limit: int | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Scan[tuple[K, Window[V]]]: ...
@@ -287,6 +328,7 @@ class Client:
         since: Time | None = None,
         until: Time | None = None,
         limit: int | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Scan[tuple[K, Any]]:
@@ -295,7 +337,9 @@ class Client:
         if isinstance(table, Table):
             _refuse_options_of_windows(table, since=since, until=until)
         query = reader.range_query(prefix, from_key, to_key, since, until)
-        return reader.scan(query, read_options(wait, stale_ok), limit)
+        return reader.scan(
+            query, read_options(wait, stale_ok, after), limit, reader.after(after, wait)
+        )
 
     def find(
         self,
@@ -307,7 +351,7 @@ class Client:
         since: Time | None = None,
         until: Time | None = None,
         limit: int | None = None,
-        after: str | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Scan[tuple[K, V]]:
@@ -331,13 +375,15 @@ class Client:
         ranking: Ranking[K, V],
         *group: object,
         at: Time | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> list[tuple[K, V]]:
         """Read the top rows; see `Ranking.get`."""
         self._check(ranking, Ranking, "a ranking")
         bound = ranking._through(self._queries)
-        return bound._items(bound._rows(group, at, read_options(wait, stale_ok)))
+        self._wait_for(after, ranking._node, wait, None)
+        return bound._items(bound._rows(group, at, read_options(wait, stale_ok, after)))
 
     def execute(
         self,
@@ -347,12 +393,13 @@ class Client:
         *,
         id: str | None = None,
         expected_version: int | None = None,
+        metadata: Mapping[str, str] | None = None,
         timeout: Duration = TIMEOUT,
     ) -> Outcome[V]:
         """Run a command on an aggregate; see `Aggregate.execute`."""
         self._check(aggregate, Aggregate, "an aggregate")
         calls = commands_of(self._connection, aggregate._node)
-        request = calls.request(key, command, id, expected_version)
+        request = calls.request(key, command, id, expected_version, metadata)
         return calls.execute(request, to_ms(timeout) / 1000)
 
     def history(
@@ -469,6 +516,12 @@ class Client:
     def _reader(self, table: Table[K, V] | WindowedTable[K, V]) -> Reader[K, V]:
         self._check(table, Table | WindowedTable, "a table")
         return Reader(table._as_node(), self._queries())
+
+    def _wait_for(
+        self, write: After, node: StoreNode, wait: Duration, keys: Iterable[Any] | None
+    ) -> None:
+        if write is not None:
+            WriteWait(node, self._queries(), write, wait, keys).wait()
 
     def _queries(self) -> QueryService:
         """The service that answers queries.

@@ -30,7 +30,7 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.connectors.clearing import DraftLostError
 from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.control.commands.recompute.code_record import CodeRecord
-from flowlog.streams.control.logs.stored_views import with_view_plans
+from flowlog.streams.control.logs.stored_views import with_stored_plans
 from flowlog.streams.control.resources.letters import open_letters
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.ports import Admin
@@ -149,7 +149,7 @@ class Run:
                 self._data.note_finished()
             if not (self._is_whole or summary.failed):
                 _warn_of_open_letters(admin, self._topology)
-            topology = with_view_plans(admin, self._app.topology())
+            topology = with_stored_plans(admin, self._app.topology())
             tables = self._results.keep(topology, settings, own.state_dir)
             return summary._with_tables(tables)
 

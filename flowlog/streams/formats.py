@@ -37,7 +37,10 @@ earlier release from the view's state."""
 SHARED_MESSAGES_FORMAT: Final = 9
 """Of commits, once the waiting records of one message may store it only once: an earlier release would
 write their dead letters without it."""
-NEWEST_FORMAT: Final = SHARED_MESSAGES_FORMAT
+OUTBOX_FORMAT: Final = 10
+"""Of the commits of an app with aggregates, once its async steps may have tasks of their own, and `ctx.id` may
+go by the event: an earlier release would make their calls in the aggregate's task, with other ids."""
+NEWEST_FORMAT: Final = OUTBOX_FORMAT
 """The highest that this release reads in a commit."""
 UNNUMBERED: Final = 2
 """The format of data that has no number."""

@@ -74,6 +74,8 @@ class GroupTerms:
         and the assignor `roundrobin`, as in earlier releases.
     from_the_end: the topic of the views' task, if there is one. The assignor `range` would give it to
         the first member, which has the most other tasks.
+    unhurried: topics that a consumer may fetch less often, because no command waits for them. These are
+        the events and outcomes of aggregates, which mostly bring a task what it has written itself.
     """
 
     group: str
@@ -83,6 +85,7 @@ class GroupTerms:
     from_start: Collection[str] = ()
     connector_id: str = ""
     from_the_end: Collection[str] = ()
+    unhurried: Collection[str] = ()
 
     @classmethod
     def of(cls, topology: Topology) -> GroupTerms:
@@ -90,7 +93,16 @@ class GroupTerms:
         from_start = {*tables, *topology.matched_counts()}
         of_views = [part.topics[0] for part in topology.sub_topologies if part.channels]
         together = topology.topic_sets()
-        return cls(topology.app, topics, together, tables, from_start, from_the_end=of_views)
+        echoes = topology.echo_topics()
+        return cls(
+            topology.app,
+            topics,
+            together,
+            tables,
+            from_start,
+            from_the_end=of_views,
+            unhurried=echoes,
+        )
 
     def usable(self, entry: Committed) -> Committed:
         if entry.topic in self.tables and decode_position(entry.metadata, entry.offset) is None:
@@ -368,6 +380,9 @@ class Admin(LogAccess, Protocol):
 
     def refuse_hidden(self, names: Collection[str]) -> None:
         """Raises NOT_ALLOWED if one of these unlisted topics may be hidden, and not absent."""
+
+    def may_read_and_write(self, name: str) -> bool:
+        """Whether the ACLs allow both on an existing topic. True if the cluster does not tell."""
 
     def topic_settings(self, name: str) -> Mapping[str, str]:
         """A topic's settings. Empty if the topic is missing or may not be described."""

@@ -7,7 +7,7 @@ lose, `restart` starts again from the last commit.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
@@ -177,11 +177,12 @@ class TestDriver:
         *,
         id: str | None = None,
         expected_version: int | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> Outcome[V]:
         """Like `Aggregate.execute`. The commands of process managers are decided too."""
         check_part(self._app, aggregate, Aggregate, "an aggregate")
         calls = commands_of(self._connection, aggregate._node)
-        request = calls.request(key, command, id, expected_version)
+        request = calls.request(key, command, id, expected_version, metadata)
         return calls.execute(request, to_ms(TIMEOUT) / 1000)
 
     def state(

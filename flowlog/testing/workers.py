@@ -18,9 +18,10 @@ from itertools import count
 from math import inf
 from typing import Final, Literal, get_args
 
+from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.checks.topics import prepare_topics
-from flowlog.streams.control.logs.stored_views import with_view_plans
+from flowlog.streams.control.logs.stored_views import with_stored_plans
 from flowlog.streams.errors import NotHereError, TableMovingError
 from flowlog.streams.ports import BY_KEY, Admin, CommitRefusedError, OutRow
 from flowlog.streams.queries.local import LocalTables, ReadOptions
@@ -147,7 +148,7 @@ class WorkerSimulation:
         self._commands: list[SimulatedCommand] = []
         self.admin = MemoryAdmin(self.cluster)
         prepare_topics(
-            self.admin, with_view_plans(self.admin, app.topology()), partitions=app.partitions
+            self.admin, with_stored_plans(self.admin, app.topology()), partitions=app.partitions
         )
         self.add_version(app)
 
@@ -380,6 +381,9 @@ class WorkerSimulation:
                 raise
             self._note(slot, "starts again after lost commits")
         except FlowlogError as error:
+            if isinstance(error, ClientError) and error.code == "PARTITIONS_CHANGED":
+                self._note(slot, "starts again with other tasks")
+                return
             if error.code not in _LOCKED_OUT and self.exits is None:
                 raise
             self._note(slot, _LOCKED_OUT.get(error.code, f"exits with {error.code}"))

@@ -426,6 +426,30 @@ def test_the_plan_of_a_rebuild_says_what_is_kept_and_for_how_long(shop: Shop, ru
     assert tables == {"spent": "recompute", "sizes": "keep", f"{shop.name}-prices": "recompute"}
 
 
+def test_a_plan_that_repeats_calls_says_so_first(shop: Shop, run: Run) -> None:
+    def first_line(*command: str, of: int) -> str:
+        return str(run("-b", shop.bootstrap, "app", *command)[of]).splitlines()[0]
+
+    def rewrite(old: str, new: str) -> None:
+        Path(shop.file).write_text(Path(shop.file).read_text().replace(old, new))
+
+    out, err = 1, 2
+    call = "@app.stream(cost)\nasync def bill(cost: int) -> int:\n    return cost\n\n\n"
+    shop.change("@app.table(cost)", f"{call}@app.table(bill)")
+    with shop.worker():
+        shop.send("orders", 1)
+    for app, steps in (shop.file, "bill"), (shop.name, "the async steps"):
+        warning = first_line("reset", app, "--dry-run", of=err)
+        assert warning.startswith(f"warning: the reset repeats the calls of {steps} ")
+    assert "calls" not in first_line("reset", shop.file, "--dry-run", "--to", "end", of=err)
+    with shop.worker():
+        assert "calls" not in first_line("plan", shop.file, of=out)
+        rewrite("partitions=2", "partitions=2, version=2")
+        for command, stream in (["plan"], out), (["rebuild", "--dry-run"], err):
+            warning = first_line(*command, shop.file, of=stream)
+            assert warning.startswith("warning: the rebuild repeats the calls of bill ")
+
+
 def test_an_app_may_begin_with_any_version_and_is_found_by_its_name(shop: Shop, ask: Ask) -> None:
     shop.change("partitions=2", "partitions=2, version=3")
     with shop.worker():

@@ -81,7 +81,7 @@ def test_a_pause_and_its_waiting_records_show_everywhere(bootstrap, printed, tmp
         wait_until(lambda: paused in http.get("/api/v1/home").text, "the console says so")
         lag = 'flowlog_stream_lag_records{app="chats",topic="messages"} 30.0'
         wait_until(lambda: lag in http.get("/metrics").text, "the lag counts them")
-    assert "30 records waiting for calls" in printed("app", "describe", "chats")
+    assert "30 records waiting for the calls of chat" in printed("app", "describe", "chats")
 
 
 def test_the_oldest_open_call_shows_everywhere(bootstrap, printed, tmp_path, monkeypatch):

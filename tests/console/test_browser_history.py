@@ -18,7 +18,8 @@ def test_the_events_and_earlier_states_of_a_key_are_shown(flowlog_broker, tmp_pa
     with running as client, chromium() as browser:
         for number in range(1, 52):
             client.send(one.notes.commands, Say(f"<b>{number}."), key="a/b")
-        client.execute(one.notes, "a/b", Say("last"), timeout="2m")
+        client.execute(one.notes, "a/b", Say("last"), metadata={"value": "<i>ada"}, timeout="2m")
+        [last] = client.history(one.notes, "a/b", after=51)
         page, address = browser.new_page(), one.app._queries()._worker.own_address
         page.set_default_timeout(60_000)
         page.goto(f"http://{address}/#/tables/{one.app.name}/notes?tab=history")
@@ -28,5 +29,8 @@ def test_the_events_and_earlier_states_of_a_key_are_shown(flowlog_broker, tmp_pa
         expect(main).to_contain_text('"<b>1.<b>2."')
         main.get_by_role("button", name="Next page").click()
         expect(main).to_contain_text("2 events on this page")
+        main.get_by_text('{"value": "<i>ada"}').click()
+        expect(main).to_contain_text(f"Correlation id {last.correlation_id}")
+        expect(main.locator("i")).to_have_count(0)
         main.get_by_label("State at").fill("-1d")
         expect(main).to_contain_text('"version": 0')

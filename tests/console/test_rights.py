@@ -39,6 +39,7 @@ SPENT, ORDERS, SHOP = {"app": "shop", "table": "spent"}, {"topic": "orders"}, {"
 LETTER = {**SHOP, "ids": []}
 FORWARDED = msgspec.msgpack.encode(Forwarded("shop", "", 0, key_query("spent", b"ann")))
 BATCHES = msgspec.msgpack.encode({"read": {"id": "1", "filters": [{}]}})
+WAIT = b'{"app": "shop", "token": "r~orders~0~0~", "keys": null, "wait_s": 0}'
 LEVEL, MODE = {"compatibility": "FULL"}, {"mode": "READWRITE"}
 
 CONSOLE = {
@@ -120,6 +121,7 @@ CASES = {
         "POST /v1/lookups/{table}": (READER, b'{"keys": ["ann"]}'),
         "POST /v1/partitions": (READER, FORWARDED),
         "POST /v1/waits": (READER, b'{"app": "shop", "timeout_s": 0, "sinks": false}'),
+        "POST /v1/waits/{table}": (READER, WAIT),
     },
     "registry": {
         **{

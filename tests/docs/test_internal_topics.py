@@ -22,8 +22,9 @@ def pattern(name):
 
 def names_in_the_code():
     yield names.LOADED_TYPES_TOPIC
+    yield names.repartition_topic("shop", f"NAME-NAME{names.OUTBOX_SUFFIX}")
     for name, function in vars(names).items():
-        if name.endswith("_topic"):
+        if name.endswith("_topic") and not name.startswith("is_"):
             _app, *others = inspect.signature(function).parameters
             parts = ["NAME" + names.CRON_SUFFIX if one == "clock" else "NAME" for one in others]
             yield function("shop", *parts)

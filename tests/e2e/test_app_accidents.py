@@ -18,17 +18,20 @@ from flowlog.base.clock import SystemClock
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.configs import ResourceKind, alter_settings
+from flowlog.client.direct import fetching
 from flowlog.client.groups import alter_offsets, delete_group
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
 from flowlog.errors import FlowlogError
+from flowlog.records.native import codec
 from flowlog.streams.control.checks.offset_checks import missing_input
 from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, WORKER
+from tests.streams.runtime.small_apps import Add, summing
 
 pytestmark = pytest.mark.thorough
 
@@ -142,6 +145,37 @@ def test_nothing_is_committed_after_an_input_has_grown(bootstrap: str, tmp_path:
         with pytest.raises(FlowlogError, match="partition count"):
             running.wait_until(lambda: False, "stopped")
     assert read_committed(bootstrap, f"{name}-out") == []
+
+
+@pytest.mark.parametrize("transport", ["auto", "librdkafka"])
+def test_a_foreign_event_stops_a_worker_that_is_busy_with_commands(
+    bootstrap: str, tmp_path: Path, transport: str
+) -> None:
+    app, sums = summing(f"app-{uuid4().hex[:8]}", partitions=1)
+    [topics] = app.topology().aggregate_topics()
+    worker = RunningWorker(app, bootstrap, tmp_path, transport=transport)
+    with worker as running, app.connect(bootstrap) as client:
+        client.execute(sums, "a", Add(1))
+        with producing(bootstrap) as producer:
+            producer.produce(topics.events, '{"type":"Added","amount":1}', "a")
+        with pytest.raises(FlowlogError) as caught:
+            running.wait_until(lambda: not client.send(sums.commands, Add(1), key="a"), "stopped")
+    assert caught.value.code == "EVENTS_BROKEN"
+
+
+@pytest.mark.skipif(codec is None, reason="needs the native codec")
+def test_commands_are_decided_while_their_events_are_not_fetched_back(
+    bootstrap: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fetching, "REST_MS", 10**9)
+    app, sums = summing(f"app-{uuid4().hex[:8]}", partitions=1)
+    worker = RunningWorker(app, bootstrap, tmp_path, transport="direct")
+    with worker as running, app.connect(bootstrap) as client:
+        assert [client.execute(sums, "a", Add(1)).state for _ in range(3)] == [1, 2, 3]
+        [task] = running.worker._session.tasks.running.values()
+        assert task.record_count == 3
+        monkeypatch.undo()
+        running.wait_until(lambda: task.record_count == 9, "read back")
 
 
 def test_a_topic_that_differs_from_its_config_is_reported(

@@ -80,6 +80,15 @@ def test_a_forwarded_command_is_decided_once(app, sums, are_copies_kept):
         assert t.state(sums, "a") == 115
 
 
+def test_no_command_is_decided_twice_after_the_clock_of_the_broker_went_back(app, sums):
+    with app.test() as t:
+        now_ms = t._worker.cluster.clock.now_ms()
+        for amount, ahead_ms in (1, 0), (-2, 5_000), (4, 1_000):
+            t.send(sums.commands, Add(amount), key="a", timestamp=now_ms + ahead_ms)
+        reset(t)
+        assert t.state(sums, "a") == 5
+
+
 def test_an_id_that_was_used_again_after_its_time_is_remembered(app, sums):
     with app.test() as t:
         t.execute(sums, "a", Add(1), id="x")

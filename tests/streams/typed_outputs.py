@@ -221,6 +221,18 @@ def placed(total: int, event: Placed) -> int:
     return total + event.total
 
 
+@totals.command
+def refund_own(total: int, command: Refund, ctx: fl.Ctx[str]) -> Placed:
+    return Placed(len(ctx.key + ctx.metadata["user"]))
+
+
+@totals.event
+def placed_at(total: int, event: Placed, ctx: fl.Ctx) -> int:
+    return ctx.timestamp
+
+
+assert_type(totals.events_of(Placed), fl.Stream[str, Placed])
+assert_type(plain.events_of(Placed, Refund), fl.Stream[str, Placed | Refund])
 assert_type(place(total=1, order=Order()), Placed)
 assert_type(refund(1, Refund()), Iterator[Placed])
 assert_type(placed.__name__, str)
@@ -253,6 +265,7 @@ async def executes(ctx: fl.Ctx) -> None:
     ctx.execute(plain, "a", Placed(1))
 
     await totals.execute("a", Placed(1))  # type: ignore[arg-type]
+    await totals.execute("a", Refund(), metadata={"user": 1})  # type: ignore[dict-item]
     await plain.execute(1, Order())  # type: ignore[arg-type]
     ctx.execute(totals, "a", Placed(1))  # type: ignore[misc]
     ctx.execute(plain, 1, Order())  # type: ignore[misc]

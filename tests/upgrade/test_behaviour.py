@@ -78,7 +78,9 @@ def nodes(comparison):
 
 
 def test_each_class_of_node_is_generated(nodes):
-    assert uncovered(Node, nodes) <= {"RouterNode"}  # Only a repartitioned app has one.
+    # Only a repartitioned app has a router. These apps also run on 0.5.0, which has no `events_of`.
+    unreleased = {"EventFilterNode"} if LAST == SEVENTH else set()
+    assert uncovered(Node, nodes) <= {"RouterNode", *unreleased}
 
 
 def test_each_kind_of_window_and_each_emit_feeds_a_slow_call(nodes):

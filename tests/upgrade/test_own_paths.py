@@ -48,9 +48,14 @@ def test_a_worker_of_the_release_goes_on_with_what_the_tree_has_written(tmp_path
     folder = tmp_path / "worker"
     with broker(TREE, tmp_path / "data") as server:
         create_topic(Cluster(ClientSettings(server.bootstrap)), NewTopic("numbers", 1))
+        send(server, 0)
+        # An app with an aggregate that the tree begins has format 10 from its start.
+        with worker(SEVENTH, PROGRAM, server.bootstrap, folder, {}) as old:
+            wait_for(old, seconds=[0], set_fields=["age plan"])
+            old.stop()
         send(server, 1)
         with worker(TREE, PROGRAM, server.bootstrap, folder, {}) as new:
-            wait_for(new, seconds=[1], set_fields=["age"])
+            wait_for(new, seconds=[0, 1], set_fields=["age plan", "age"])
             new.stop()
         send(server, 2)
         with worker(TREE, PROGRAM, server.bootstrap, folder, {"MEMBERS_FAULT": "1"}) as new:
@@ -58,6 +63,6 @@ def test_a_worker_of_the_release_goes_on_with_what_the_tree_has_written(tmp_path
             assert "seconds is faulty" in new.log
         shutil.rmtree(folder / "state")
         with worker(SEVENTH, PROGRAM, server.bootstrap, folder, {}) as old:
-            wait_for(old, seconds=[1, 0], recent=[1, 2])
+            wait_for(old, seconds=[0, 1, 0], recent=[0, 1, 2])
             old.wait_until(lambda: old.rows("profiles")["ada"]["state"]["age"], 2)
             old.stop()

@@ -18,6 +18,7 @@ import click
 from flowlog.base.clock import SystemClock
 from flowlog.base.logs import with_app_argument
 from flowlog.base.text_files import data_path
+from flowlog.base.text_values import listed
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import Group
 from flowlog.cli.common.deleting import position_in_words, records_in
@@ -32,7 +33,7 @@ from flowlog.client.reading.positions import Anchor, parse_position
 from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.activity.inactive_versions import read_inactive
-from flowlog.streams.activity.reading import waiting_count
+from flowlog.streams.activity.reading import waiting_count, waiting_steps
 from flowlog.streams.control.checks.offset_checks import missing_input
 from flowlog.streams.control.checks.unimported_steps import unimported_steps
 from flowlog.streams.control.commands.reset import (
@@ -49,12 +50,14 @@ from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_plan import advised_findings, problems
 from flowlog.streams.control.planning.change_survey import cluster_problems
 from flowlog.streams.control.planning.rebuild_plan import lookup_notes
+from flowlog.streams.control.planning.repeated_calls import calls_after_reset, calls_warning
 from flowlog.streams.control.resources.inventory import Inventory, kind_of, take_inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import unfinished_reset
 from flowlog.streams.topology.graph.names import (
     CRON_SUFFIX,
     application_id,
+    calls_topic,
     changelog_topic,
     gather_topic,
     serves_gathering,
@@ -147,7 +150,10 @@ def describe_command(app: str) -> None:
     for note in parcel_notes(name, inputs):
         chosen.note(note)
     if waiting := waiting_count(inventory.positions):
-        chosen.note(f"the lag leaves out {plural(waiting, 'record')} waiting for calls")
+        steps = listed(waiting_steps(inventory.positions))
+        chosen.note(
+            f"the lag leaves out {plural(waiting, 'record')} waiting for the calls of {steps}"
+        )
     document: dict[str, Any] = {
         "app": name,
         "workers": workers,
@@ -228,6 +234,9 @@ def reset_command(
     inventory = facts.inventory
     if plan.is_empty:
         refuse_unknown(cluster, inventory, has_group=False)
+    calling = _calling_steps(topology, inventory) if begin.anchor is not Anchor.END else ()
+    if calling:
+        chosen.note(f"warning: {calls_warning(calling, 'reset')}")
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
     count = sum(max(0, offset - facts.ranges[part].start) for part, offset in plan.offsets.items())
     skipped = f", and skips up to {plural(count, 'input record')}" if count else ""
@@ -267,10 +276,19 @@ def reset_command(
                 chosen.note(f"{finding.message}. That needs no reset: {finding.hint}")
     in_sinks = " and their rows in sinks" if plan.cleared else ""
     effect = f"resetting {name} deletes its tables{in_sinks}, which are then recomputed"
+    effect += f", and repeats the calls of {listed(calling)}" if calling else ""
     warning = f"{effect}; {erased}" if erased else effect
     if count := carry_out(reset, name, warning, yes=yes, dry_run=dry_run):
         chosen.note(f"dropped {plural(count, 'dead letter')}: the app reads their records again")
     chosen.note(f"reset {name}; its next worker begins at {position}")
+
+
+def _calling_steps(topology: Topology | None, inventory: Inventory) -> tuple[str, ...]:
+    """The steps whose calls a reset repeats. Without the code, only a topic shows that there may be any."""
+    if topology is not None:
+        return calls_after_reset(topology)
+    has_calls = calls_topic(inventory.app) in inventory.partition_counts
+    return ("the async steps",) * has_calls
 
 
 def resolve_app(admin: Admin, app: str) -> tuple[str, Topology | None]:

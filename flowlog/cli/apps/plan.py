@@ -52,6 +52,7 @@ def plan_command(app: str, strict: bool) -> ExitCode:
     document: dict[str, Any] = {
         "app": topology.app,
         "can_start": plan.can_start,
+        "repeated_calls": plan.repeated_calls or None,
         "parts": [part._asdict() for part in plan.parts],
         "findings": [
             {
@@ -79,6 +80,8 @@ def plan_command(app: str, strict: bool) -> ExitCode:
     if chosen.output in ("json", "jsonl"):
         emit_document(chosen, document, ())
     else:
+        if plan.repeated_calls:
+            click.echo(f"warning: {escaped(plan.repeated_calls)}", err=chosen.output == "csv")
         emit(chosen, PART_COLUMNS, document["parts"])
         for label, text in _advice(document):
             if text:

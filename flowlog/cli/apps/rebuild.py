@@ -21,7 +21,7 @@ import click
 from flowlog.base.background import in_background
 from flowlog.base.own_process import stop_event
 from flowlog.base.text_files import data_path
-from flowlog.base.text_values import format_time, plural
+from flowlog.base.text_values import format_time, listed, plural
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import Command, confirm
 from flowlog.cli.common.deleting import records_in
@@ -35,6 +35,7 @@ from flowlog.streams.control.planning.change_plan import rebuild_parts
 from flowlog.streams.control.planning.change_survey import live_inventory
 from flowlog.streams.control.planning.planned_parts import PlannedPart
 from flowlog.streams.control.planning.rebuild_plan import RebuildOptions, RebuildPlan
+from flowlog.streams.control.planning.repeated_calls import calls_warning
 from flowlog.streams.control.resources.inventory import kind_of
 from flowlog.streams.control.waiting import Pause
 from flowlog.streams.durations import to_ms, to_text
@@ -171,6 +172,8 @@ def _run(
     plan, wanted = rebuild.plan(), rebuild.options
     live = live_inventory(admin, plan.app, plan.live)
     parts = rebuild_parts(rebuild.topology, live, plan.kept)
+    if calls := calls_warning(plan.repeated_calls, wanted.kind):
+        chosen.note(f"warning: {calls}")
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, parts, wanted))
     for topic, count in plan.reads.items():
         chosen.note(f"version {plan.version} reads up to {plural(count, 'record')} of {topic}")
@@ -190,7 +193,8 @@ def _run(
         return
     if not yes:
         effect = "builds a version beside" if wanted.holds else "replaces"
-        confirm(plan.app, f"this {effect} version {plan.live} of {plan.app}")
+        again = f", and repeats the calls of {listed(plan.repeated_calls)}" if calls else ""
+        confirm(plan.app, f"this {effect} version {plan.live} of {plan.app}{again}")
         # Its checks may fail by now, and other letters may be open.
         plan = replace(plan, deferred=rebuild.plan().deferred)
     with stop_event() as stop:

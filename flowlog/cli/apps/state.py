@@ -37,6 +37,7 @@ COLUMNS: Final = (
     *("place", "key", "key_base64", "start", "end", "version", "id", "value", "value_base64"),
     *("timestamp", "closed", "partition"),
 )
+_EVENT_COLUMNS: Final = ("metadata", "event_id", "causation_id", "correlation_id")
 _TIME_COLUMNS: Final = ("start", "end", "timestamp")
 _WITH_COLUMNS: Final = ("table", "wide", "csv")
 
@@ -395,6 +396,11 @@ def _emit_columns(entries: Sequence[Mapping[str, Any]]) -> None:
     output = options.current().output
     names = [name for name in COLUMNS if any(name in entry for entry in entries)]
     rows: list[dict[str, Any]] = [{name: entry.get(name) for name in names} for entry in entries]
+    for name in _EVENT_COLUMNS[:1] if output == "table" else _EVENT_COLUMNS:
+        if any(name in entry for entry in entries):
+            names.append(f"_{name}" if output == "csv" else name)  # An event may have such a field.
+            for row, entry in zip(rows, entries, strict=True):
+                row[names[-1]] = entry.get(name)
     if output != "csv":
         for row in rows:
             for name in _TIME_COLUMNS:

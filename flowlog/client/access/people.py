@@ -127,7 +127,7 @@ class Person(Actor):
             known = self._operations
             names = {name for name in names if 0 < len(name) <= NAME_MAX and name.isprintable()}
             if new := [name for name in names if (resource, name) not in known]:
-                found = _authorized_operations(wire, resource, new)
+                found = authorized_operations(wire, resource, new)
                 known.update({(resource, name): max(0, found.get(name, 0)) for name in new})
             return {name for name in names if known[resource, name] >> operation & 1}
 
@@ -170,9 +170,7 @@ class Person(Actor):
         self._due_s = time.monotonic() + RECHECK_S
 
 
-def _authorized_operations(
-    wire: WireClient, resource: Resource, names: list[str]
-) -> dict[str, int]:
+def authorized_operations(wire: WireClient, resource: Resource, names: list[str]) -> dict[str, int]:
     """By name, a bit for each operation. The number is negative if the broker does not tell."""
     if resource is Resource.GROUP:
         return {name: _group_operations(wire, name) for name in names}

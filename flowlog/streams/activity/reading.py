@@ -78,6 +78,18 @@ def waiting_count(positions: Mapping[TopicPart, TaskPosition]) -> int:
     )
 
 
+def waiting_steps(positions: Mapping[TopicPart, TaskPosition]) -> list[str]:
+    """The steps that have the records of `waiting_count`."""
+    return sorted(
+        {
+            step
+            for (topic, _), position in positions.items()
+            for step, calls in position.calls_of([topic]).items()
+            if calls.has_records
+        }
+    )
+
+
 def other_addresses(
     admin: Admin, app: str, members: Collection[GroupMember], positions: Iterable[TaskPosition]
 ) -> Collection[str]:

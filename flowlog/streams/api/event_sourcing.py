@@ -5,10 +5,11 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.schema.type_hints import Unresolved, require_resolved
@@ -21,10 +22,13 @@ from flowlog.streams.operators.event_sourcing.command_records import (
     AggregateTopics,
     command_headers,
 )
-from flowlog.streams.operators.event_sourcing.decider import Model
+from flowlog.streams.operators.event_sourcing.metadata import metadata_in
+from flowlog.streams.operators.event_sourcing.model import HandlerCtx, Model
+from flowlog.streams.operators.fold import Fold
 from flowlog.streams.queries.local import QueryService
-from flowlog.streams.queries.reading import WAIT, in_thread, listed_keys
+from flowlog.streams.queries.reading import WAIT, WriteWait, in_thread, listed_keys
 from flowlog.streams.queries.texts import Time
+from flowlog.streams.queries.write_tokens import After
 from flowlog.streams.records import UNSET, Headers
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.round_trip import with_round_trips
@@ -37,16 +41,18 @@ from flowlog.streams.topology.graph.function_checks import (
     fits,
     shown,
 )
-from flowlog.streams.topology.graph.names import checked_name
+from flowlog.streams.topology.graph.names import checked_name, step_name
 from flowlog.streams.topology.graph.nodes import (
     CommandIdsNode,
     DeciderNode,
+    EventFilterNode,
     KeyedFoldNode,
     Node,
     SourceNode,
     StoreNode,
 )
 from flowlog.streams.topology.graph.nodes.facts import CodeFacts
+from flowlog.streams.topology.graph.nodes.step_context import StepContext
 from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 
 from .checked_results import Fitting
@@ -66,6 +72,9 @@ S = TypeVar("S")
 F = TypeVar("F", bound=Callable[..., Any])
 P = ParamSpec("P")
 R = TypeVar("R")
+T = TypeVar("T")
+U = TypeVar("U")
+V = TypeVar("V")
 
 if TYPE_CHECKING:  # Before Python 3.13, only type checkers know defaults.
     import typing_extensions
@@ -181,6 +190,33 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
         """
         return Table(self._app, states_of(self._node))
 
+    # mypy would infer a common base class, and no union, from `*classes: type[T]`.
+    @overload
+    def events_of(self, first: type[T], /) -> Stream[K, T]: ...
+    @overload
+    def events_of(self, first: type[T], second: type[U], /) -> Stream[K, T | U]: ...
+    @overload
+    def events_of(
+        self, first: type[T], second: type[U], third: type[V], /
+    ) -> Stream[K, T | U | V]: ...
+    @overload
+    def events_of(
+        self, first: type, second: type, third: type, fourth: type, /, *more: type
+    ) -> Stream[K, Any]: ...
+    def events_of(self, *classes: type) -> Stream[K, Any]:
+        """The stream of only those events that have exactly one of these classes, after upcasts.
+
+        For example:
+
+            deposit_counts = accounts.events_of(Deposited).count(name="deposit_counts")
+        """
+        if not classes or not all(isinstance(kind, type) for kind in classes):
+            raise ConfigError(
+                f"{self.name}.events_of takes one or more classes of events",
+                hint="list them with commas, as in events_of(Deposited, Withdrawn)",
+            )
+        return Stream(self._app, _filter_of(self._node, classes))
+
     def _as_node(self) -> DeciderNode:
         return self._node
 
@@ -224,24 +260,30 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
 
     # Declaring
 
-    def command(self, function: Fitting[P, R, [S, Any], E | Iterable[E] | None]) -> Callable[P, R]:
+    def command(
+        self, function: Fitting[P, R, Concatenate[S, Any, ...], E | Iterable[E] | None]
+    ) -> Callable[P, R]:
         """Decorate `(state, command) -> events`; the annotation of `command` chooses it.
 
         It returns one event, a list of them or None, or yields them. It refuses by raising
         `fl.Reject`. What it does to the state that it gets has no effect.
+        A third parameter `ctx: fl.Ctx` has the command's `key`, `timestamp` and `metadata`.
         """
         read, kinds = self._read(function, "command", (Form.PLAIN, Form.GENERATOR))
         for kind in kinds:
             self._node.model.commands.add(kind)
             self._node.model.deciders[kind] = function
+        if read.takes_context:
+            self._node.model.commands_with_ctx.update(kinds)
         self._node.emitted |= dict.fromkeys(_classes_in(read.result_type), read.name)
         self._app._changed()
         return function
 
-    def event(self, function: Fitting[P, R, [S, Any], S]) -> Callable[P, R]:
+    def event(self, function: Fitting[P, R, Concatenate[S, Any, ...], S]) -> Callable[P, R]:
         """Decorate `(state, event) -> state`; the annotation of `event` chooses it.
 
         It runs for new events and in every replay, so it must depend on nothing else.
+        A third parameter `ctx: fl.Ctx` has the event's `key`, `timestamp` and `metadata`.
         """
         read, kinds = self._read(function, "event", (Form.PLAIN,))
         check_returns(read, wants_result=True)
@@ -254,6 +296,8 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
         for kind in kinds:
             self._node.model.events.add(kind)
             self._node.model.appliers[kind] = function
+        if read.takes_context:
+            self._node.model.events_with_ctx.update(kinds)
         self._node.value_serde = self._node.model.events.serde()
         self._app._changed()
         return function
@@ -277,7 +321,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
                 hint=f"call other services in a step that reads {self.name}.events",
             )
         given = [(self.name, self._node.state_serde.type), (what, UNSET)]
-        check_arguments(read, given, injectable=())
+        check_arguments(read, given)
         return read, _annotated_classes(read, 1, what)
 
     # Using
@@ -289,6 +333,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
         *,
         id: str | None = None,
         expected_version: int | None = None,
+        metadata: Mapping[str, str] | None = None,
         timeout: Duration = TIMEOUT,  # noqa: ASYNC109  # The error says what the caller has to do.
     ) -> Outcome[S]:
         """Send a command, and return once its events are committed.
@@ -296,6 +341,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
         Args:
             id: makes a retry safe. For this key, the same id gives the first outcome again.
             expected_version: refuse the command unless the key has had exactly so many events.
+            metadata: texts that are stored with each of its events, such as `{"user": "ada"}`.
 
         Raises:
             Reject: the command's function has refused it.
@@ -309,23 +355,37 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
             f"{self.name}.execute()", "ctx.execute() commits a command with the step's input"
         )
         calls = self._calls()
-        request = calls.request(key, command, id, expected_version)
+        request = calls.request(key, command, id, expected_version, metadata)
         return await calls.execute_async(request, to_ms(timeout) / 1000)
 
     async def get(
-        self, key: K, *, at: Time | None = None, version: int | None = None, wait: Duration = WAIT
+        self,
+        key: K,
+        *,
+        at: Time | None = None,
+        version: int | None = None,
+        after: After = None,
+        wait: Duration = WAIT,
     ) -> S:
         """The key's state: now, after its events up to a time, or after so many of them.
 
         A key without events has the first state. `at=` and `version=` read as `history` does.
-        Without them, it waits for the key's worker as `Table.get` does.
+        Without them, it waits for the key's worker as `Table.get` does, also for `after=`.
         """
+        await self._after(after, wait, [key])
         return await in_thread(self._getter(key, at, version, wait))
 
-    async def get_many(self, keys: Iterable[K], *, wait: Duration = WAIT) -> list[S]:
+    async def get_many(
+        self, keys: Iterable[K], *, after: After = None, wait: Duration = WAIT
+    ) -> list[S]:
         """The current state of each key, in the order of the keys; see `Table.get_many`."""
-        queries = self._app._live_queries()
-        return await in_thread(partial(self._states, listed_keys(keys), queries, wait))
+        queries, wanted = self._app._live_queries(), listed_keys(keys)
+        await self._after(after, wait, wanted)
+        return await in_thread(partial(self._states, wanted, queries, wait))
+
+    async def _after(self, write: After, wait: Duration, keys: list[K]) -> None:
+        if write is not None:
+            await WriteWait(self._node, self._app._live_queries(), write, wait, keys).wait_async()
 
     async def history(
         self, key: K, *, after: int = 0, limit: int | None = None
@@ -377,6 +437,23 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
         return self._commands_of_steps, command_headers(id=id, expected_version=expected_version)
 
 
+def _filter_of(aggregate: DeciderNode, given: Iterable[type]) -> Node:
+    """The step that passes on the events of these classes. It is added when it is first needed."""
+    classes = tuple(sorted(set(given), key=lambda kind: kind.__name__))
+    for child in aggregate.children:
+        if isinstance(child, EventFilterNode) and child.classes == classes:
+            return child
+    step = EventFilterNode(
+        name="-".join([aggregate.name, *map(step_name, classes)]),
+        key_serde=aggregate.key_serde,
+        value_serde=aggregate.model.events.serde(only=classes),
+        function=lambda event: type(event) in classes,
+        classes=classes,
+    )
+    aggregate.add(step)
+    return step
+
+
 def states_of(aggregate: Node) -> StoreNode:
     """The table of an aggregate's states. It is added when it is first needed.
 
@@ -414,10 +491,33 @@ class _StatesNode(KeyedFoldNode):
     def code(self) -> CodeFacts:
         return CodeFacts(others=self.parents[0].code.others)
 
+    def _unchecked_fold(self, context: StepContext) -> Fold:
+        """Its fold makes the handlers' `fl.Ctx`. A handler may be declared after this node."""
+        aggregate = self.parents[0]
+        assert isinstance(aggregate, DeciderNode), aggregate.name
+        if not aggregate.model.events_with_ctx:
+            return super()._unchecked_fold(context)
+        current: HandlerCtx | None = None
+
+        def bind(message: Any, key: bytes, timestamp_ms: int) -> None:
+            nonlocal current
+            metadata = metadata_in(dict(message.headers()))
+            current = HandlerCtx(self.state_key_serde, key, timestamp_ms, metadata)
+
+        def apply(state: Any, event: Any) -> Any:
+            return aggregate.model.apply(state, _read_back(aggregate.model, event), current)
+
+        fold = super()._unchecked_fold(context)
+        return replace(fold, function=context.pulse.before(apply), bind=bind, may_repeat=False)
+
 
 def _applied(model: Model, state: Any, event: Any) -> Any:
-    """The aggregate applies an event as it is read back, so this does too."""
-    return model.apply(state, model.events.decode(model.events.encode(event)))
+    return model.apply(state, _read_back(model, event), None)
+
+
+def _read_back(model: Model, event: Any) -> Any:
+    """The aggregate applies an event as it is read back, so its table does too."""
+    return model.events.decode(model.events.encode(event))
 
 
 def _annotated_classes(read: Function, at: int, what: str) -> list[type]:

@@ -18,8 +18,17 @@ from flowlog.streams.queries.index_queries import find_rows, index_query, ranked
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.paging import Cursor
 from flowlog.streams.queries.query import PAGE_ROWS, Row
-from flowlog.streams.queries.reading import WAIT, Reader, Scan, Window, in_thread, read_options
+from flowlog.streams.queries.reading import (
+    WAIT,
+    Reader,
+    Scan,
+    Window,
+    WriteWait,
+    in_thread,
+    read_options,
+)
 from flowlog.streams.queries.texts import Time, time_span
+from flowlog.streams.queries.write_tokens import After, is_token
 from flowlog.streams.topology.graph.indexes import IndexedBy, TableIndex, declared_type, index_part
 from flowlog.streams.topology.graph.names import checked_name
 from flowlog.streams.topology.graph.nodes import StoreNode
@@ -180,7 +189,7 @@ class Index(_DeclaredIndex[K, R]):
         since: Time | None = None,
         until: Time | None = None,
         limit: int | None = None,
-        after: str | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Scan[tuple[K, R]]:
@@ -195,7 +204,7 @@ class Index(_DeclaredIndex[K, R]):
             descending: begin with the highest value.
             since, until: as for `WindowedTable.windows`.
             limit: the maximum number of rows; unlimited by default.
-            after: go on after this `cursor` of an earlier result.
+            after: go on after this `cursor` of an earlier result; or first wait for this write, as in `Table.get`.
             stale_ok, wait: as for `Table.get`; `wait` also applies while the index is being built.
 
         Raises:
@@ -218,16 +227,22 @@ class Index(_DeclaredIndex[K, R]):
             limit=min(limit or PAGE_ROWS, PAGE_ROWS),
             wanted_rows=limit,
         )
-        cursor = None if after is None else Cursor.parse(after)
-        rows = find_rows(reader.queries, query, read_options(wait, stale_ok), cursor)
-        return Scan(reader, rows, partial(self._item, reader), limit)
+        write = after if is_token(after) else None
+        cursor = Cursor.parse(after) if write is None and isinstance(after, str) else None
+        rows = find_rows(reader.queries, query, read_options(wait, stale_ok, write), cursor)
+        return Scan(reader, rows, partial(self._item, reader), limit, reader.after(write, wait))
 
 
 class Ranking(_DeclaredIndex[K, R]):
     """The rows of a table that have the highest or the lowest values. Make one with `table.top`."""
 
     async def get(
-        self, *group: object, at: Time | None = None, stale_ok: bool = False, wait: Duration = WAIT
+        self,
+        *group: object,
+        at: Time | None = None,
+        after: After = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
     ) -> list[tuple[K, R]]:
         """Keys and rows, the best first. Ties are ordered by the keys' bytes, in the same direction.
 
@@ -235,12 +250,14 @@ class Ranking(_DeclaredIndex[K, R]):
             group: a value for each field in `per`.
             at: rank the first window that holds this time. By default, the time is the start of the
                 latest window that has rows.
+            after: as for `Table.get`.
             stale_ok, wait: as for `Index.find`.
 
         Raises:
             StateError: WINDOWS_EXPIRED, the window is past its retention; or as `Index.find`.
         """
-        options, queries = read_options(wait, stale_ok), self._queries()
+        options, queries = read_options(wait, stale_ok, after), self._queries()
+        await WriteWait(self._node, queries, after, wait).wait_async()
         bound = self._through(
             lambda: queries
         )  # Another thread would not know that it is in a step.

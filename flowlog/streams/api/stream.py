@@ -203,7 +203,8 @@ class StreamLike(Generic[K, V]):
     def repartition(self, *, name: str, partitions: int | None = None) -> Stream[K, V]:
         """Send the records through an internal topic without changing their keys.
 
-        For streams whose topics have different numbers of partitions and are to be joined.
+        For streams whose topics have different numbers of partitions and are to be joined. The topic is
+        made only for the tables, joins and steps with `fl.State` that follow; without any, the app warns.
 
             spread = orders.repartition(name="spread", partitions=12)
         """

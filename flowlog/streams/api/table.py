@@ -26,6 +26,7 @@ from flowlog.streams.queries.reading import (
     warn_if_incomplete,
 )
 from flowlog.streams.queries.texts import Time
+from flowlog.streams.queries.write_tokens import After
 from flowlog.streams.records import UNSET, Headers, Tombstone, Windowed
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.graph.function_checks import check_returns
@@ -305,21 +306,31 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTop
         """The partitions in this process; see also `get`, which queries the owner."""
         return LocalView(self._local_reader)
 
-    async def get(self, key: K, *, stale_ok: bool = False, wait: Duration = WAIT) -> V | None:
+    async def get(
+        self, key: K, *, after: After = None, stale_ok: bool = False, wait: Duration = WAIT
+    ) -> V | None:
         """The key's value, from whichever worker has it.
 
         Args:
+            after: first wait until the table shows this write: the result of `send` or `execute`, or its
+                `token`. That waits only for the steps between the two. No standby answers then.
             stale_ok: allow a standby to answer; `ask` reports how stale it is.
-            wait: how long to wait while the key's partition moves to another worker.
+            wait: how long to wait for the write, and then while the key's partition moves to another worker.
 
         Raises:
-            ConfigError: the key has the wrong type.
+            ConfigError: the key has the wrong type, or `after` is no write that reaches the table.
             NotHereError: no worker answered in time.
+            FlowlogError: TIMED_OUT, the table has not shown the write in time.
         """
-        return (await self.ask(key, stale_ok=stale_ok, wait=wait)).value
+        return (await self.ask(key, after=after, stale_ok=stale_ok, wait=wait)).value
 
     async def get_many(
-        self, keys: Iterable[K], *, stale_ok: bool = False, wait: Duration = WAIT
+        self,
+        keys: Iterable[K],
+        *,
+        after: After = None,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
     ) -> list[V | None]:
         """The value of each key, or None, in the order of the keys. Options and errors are as in `get`.
 
@@ -328,13 +339,17 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTop
         """
         reader = self._reader()
         wanted = listed_keys(keys)
-        return await in_thread(lambda: reader.values(wanted, read_options(wait, stale_ok)))
+        await reader.after(after, wait, wanted).wait_async()
+        return await in_thread(lambda: reader.values(wanted, read_options(wait, stale_ok, after)))
 
     async def ask(
-        self, key: K, *, stale_ok: bool = False, wait: Duration = WAIT
+        self, key: K, *, after: After = None, stale_ok: bool = False, wait: Duration = WAIT
     ) -> Answer[V | None]:
         """Like `get`, but also report where the value comes from and how stale it is."""
         reader = self._reader()
+        if after is not None:
+            await reader.after(after, wait, [key]).wait_async()
+            stale_ok = False
         return reader.answer(await reader.look_up(key, stale_ok=stale_ok, wait=wait))
 
     def scan(
@@ -344,6 +359,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTop
         from_key: K | None = None,
         to_key: K | None = None,
         limit: int | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Scan[tuple[K, V]]:
@@ -356,11 +372,13 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTop
             prefix: only keys whose bytes start with this.
             from_key, to_key: only keys in `[from_key, to_key)`; keys are `str` or `bytes`.
             limit: the maximum number of rows; unlimited by default.
-            stale_ok, wait: as for `get`; `wait` applies to each unavailable partition.
+            after, stale_ok, wait: as for `get`; `wait` applies to each unavailable partition.
         """
         reader = self._reader()
         query = reader.range_query(prefix, from_key, to_key)
-        return reader.scan(query, read_options(wait, stale_ok), limit)
+        return reader.scan(
+            query, read_options(wait, stale_ok, after), limit, reader.after(after, wait)
+        )
 
 
 class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Generic[K, V]):
@@ -445,6 +463,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         since: Time | None = None,
         until: Time | None = None,
         limit: int | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> list[Window[V]]:
@@ -455,7 +474,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
                 now, an int is ms since 1970; all retained windows by default. A `since` before the
                 retained windows logs a warning; `ask` reports it in `complete_since` instead.
             limit: the maximum number of windows; unlimited by default.
-            stale_ok, wait: as for `Table.get`.
+            after, stale_ok, wait: as for `Table.get`.
 
         Raises:
             ConfigError: the key has the wrong type, or a time cannot be parsed.
@@ -463,7 +482,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
             StateError: WINDOWS_EXPIRED, the whole time range is past the retention.
         """
         answer = await self.ask(
-            key, since=since, until=until, limit=limit, stale_ok=stale_ok, wait=wait
+            key, since=since, until=until, limit=limit, after=after, stale_ok=stale_ok, wait=wait
         )
         warn_if_incomplete(self.name, answer.complete_since)
         return answer.value
@@ -475,13 +494,17 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         since: Time | None = None,
         until: Time | None = None,
         limit: int | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Answer[list[Window[V]]]:
         """Like `windows`, but also report where they come from, and if any may be missing."""
         reader = self._reader()
         query = reader.query(key, since, until)
-        return await in_thread(lambda: reader.windows(query, read_options(wait, stale_ok), limit))
+        await reader.after(after, wait, [key]).wait_async()
+        return await in_thread(
+            lambda: reader.windows(query, read_options(wait, stale_ok, after), limit)
+        )
 
     def scan(
         self,
@@ -492,6 +515,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         since: Time | None = None,
         until: Time | None = None,
         limit: int | None = None,
+        after: After = None,
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Scan[tuple[K, Window[V]]]:
@@ -502,7 +526,9 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         """
         reader = self._reader()
         query = reader.range_query(prefix, from_key, to_key, since, until)
-        return reader.scan(query, read_options(wait, stale_ok), limit)
+        return reader.scan(
+            query, read_options(wait, stale_ok, after), limit, reader.after(after, wait)
+        )
 
 
 class TableFunction(Table[K, V], Generic[P, T, K, V]):

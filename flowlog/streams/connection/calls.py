@@ -28,7 +28,7 @@ from .feeds import Feed
 from .kafka import KafkaConnection
 from .live_catch_up import LiveCatchUp
 from .records import Record, Sent
-from .sending import encode_record, send_record
+from .sending import encode_record, send_record, with_token
 from .sources import TableChanges, TopicRecords
 
 if TYPE_CHECKING:
@@ -59,7 +59,8 @@ async def send(
                 raise Pending(pinned)
         return send_record(connection, topic, record)
 
-    return await result_of(await connection.send_lines[topic.name].call(attempt))
+    sent = await result_of(await connection.send_lines[topic.name].call(attempt))
+    return with_token(connection, topic.name, sent)
 
 
 def subscribe(

@@ -86,9 +86,13 @@ class CatchUp:
         sources: bool = True,
         closes_windows: bool = True,
         follows_loops: bool = True,
+        skipped: Collection[str] = (),
     ) -> None:
-        """`follows_loops`: until the earlier input has left them, which it may never do."""
-        self._follows_loops = follows_loops
+        """`follows_loops`: until the earlier input has left them, which it may never do.
+
+        `skipped`: topics whose records it does not wait for.
+        """
+        self._follows_loops, self._skipped = follows_loops, skipped
         self.cancelled = threading.Event()
         self.waits_for = "the cluster to respond"
         self._connection = connection
@@ -292,7 +296,7 @@ class CatchUp:
     def _writes(self) -> dict[str, set[str]]:
         """For each topic that the app reads, those of them that its records may lead to."""
         topology = self._topology
-        read_as = {topic: topic for topic in topology.source_topics()}
+        read_as = {topic: topic for topic in topology.source_topics() if topic not in self._skipped}
         if topology.patterns:
             for topic in self._view.partition_counts():
                 if pattern := pattern_of(topology, topic):

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from typing import Any, Final, Generic, TypeVar
@@ -34,11 +34,13 @@ from flowlog.streams.errors import (
 )
 from flowlog.streams.operators.event_sourcing import command_records as records
 from flowlog.streams.operators.event_sourcing import sealed_events as sealed
+from flowlog.streams.operators.event_sourcing.metadata import metadata_headers
 from flowlog.streams.queries.event_history import EventHistory, HistoryEntry
 from flowlog.streams.queries.live_tables import LiveTables
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.queries.reading import Reader, encode_key, naming_versions, read_options
 from flowlog.streams.queries.texts import Time, time_span
+from flowlog.streams.queries.write_tokens import Write, checksum_of
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS
 from flowlog.streams.topology.graph.nodes import DeciderNode
 
@@ -68,12 +70,14 @@ class Outcome(Generic[S]):
         version: how many events the key has had, with these.
         state: the state after them.
         is_repeated: whether its id was known, so that this is the outcome of an earlier command.
+        token: a text for the `after=` of a read, also in another process or over HTTP.
     """
 
     events: list[Any]
     version: int
     state: S
     is_repeated: bool = False
+    token: str = field(default="", compare=False, repr=False)
 
 
 class Commands:
@@ -107,12 +111,18 @@ class Commands:
     # Commands
 
     def request(
-        self, key: Any, command: object, id: str | None, expected_version: int | None
+        self,
+        key: Any,
+        command: object,
+        id: str | None,
+        expected_version: int | None,
+        metadata: Mapping[str, str] | None = None,
     ) -> OutgoingRecord:
         """The record of a command. Raises CommandError or ConfigError for one that cannot be sent."""
         reply = b"%s-%d" % (self._token, next(self._numbers))
         try:
             headers = records.command_headers(id=id, expected_version=expected_version, reply=reply)
+            headers += tuple(metadata_headers(metadata))
             value = self._model.commands.encode(command)
         except (*ENCODING_ERRORS, StateError) as error:
             raise CommandError(str(error)) from None
@@ -259,7 +269,16 @@ class Commands:
         except _UNREADABLE as error:
             error.args = (f"the command was accepted, but its events cannot be read: {error}",)
             raise
-        return Outcome(events, verdict.version, state, verdict.repeated)
+        return Outcome(events, verdict.version, state, verdict.repeated, self._token_of(answer))
+
+    def _token_of(self, answer: ReceivedRecord) -> str:
+        """An outcome has the same partition number as its command."""
+        topic, offset = (
+            self._model.topics.commands,
+            dict(answer.headers).get(records.COMMAND_OFFSET),
+        )
+        checksum = checksum_of(self._connection.known_topic_id(topic))
+        return Write(topic, answer.partition, int(offset or -1), checksum, is_decided=True).token
 
     def _note_version(self, key: bytes, era: int, version: int) -> None:
         with self._lock:

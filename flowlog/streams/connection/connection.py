@@ -80,6 +80,10 @@ class Connection(ABC):
             ClientError: TOPIC_NOT_FOUND.
         """
 
+    def known_topic_id(self, topic: str) -> str:
+        """A topic's id; "" if it is not known. It does not block."""
+        return ""
+
     @abstractmethod
     def offsets(
         self, parts: Collection[Partition], at: Literal["now", "earliest"] | int

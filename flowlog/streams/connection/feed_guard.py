@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from flowlog.client.errors import NOT_ALLOWED, ClientError, is_transient
 from flowlog.streams.control.logs.control_log import ControlLog
-from flowlog.streams.control.logs.stored_views import with_view_plans
+from flowlog.streams.control.logs.stored_views import with_stored_plans
 from flowlog.streams.errors import NotHereError, StateError
 from flowlog.streams.queries.live_tables import LiveTables
 from flowlog.streams.queries.local import ReadOptions
@@ -88,7 +88,7 @@ class FeedGuard:
             return
         positions = self._connection.admin.positions(topology.app)
         known = {definition.id: definition for definition in self._definitions.read().entries}
-        sources = with_view_plans(self._connection.admin, topology).source_topics()
+        sources = with_stored_plans(self._connection.admin, topology).source_topics()
         for last in (position for (topic, _), position in positions.items() if topic in sources):
             used = last.definition
             stores = (known.get(used, Definition()) if isinstance(used, str) else used).stores

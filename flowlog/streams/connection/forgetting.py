@@ -14,6 +14,8 @@ from flowlog.streams.control.commands.forget.forget_plan import ForgetStep, plan
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import StateError
 from flowlog.streams.queries.reading import encode_key
+from flowlog.streams.topology.graph.walks import steps_from
+from flowlog.streams.topology.topology import Topology
 
 from .calls import catching_up
 from .catching_up import CatchUp
@@ -73,7 +75,36 @@ def forget(
             run_command(command)
     if isinstance(connection, KafkaConnection) and not dry_run:
         left_s = round(max(0.0, end_s - time.monotonic()), 1)
-        wait = CatchUp(connection, connection.queries, left_s, sinks=True, closes_windows=False)
-        with catching_up(wait) as done:
-            done.result()
+        skipped = _topics_that_only_lag(topology, command.plan.request.tables)
+        wait = CatchUp(
+            connection,
+            connection.queries,
+            left_s,
+            sinks=True,
+            closes_windows=False,
+            skipped=skipped,
+        )
+        try:
+            with catching_up(wait) as done:
+                done.result()
+        except ClientError as error:
+            if error.code != TIMED_OUT:
+                raise
+            raise ClientError(
+                f"{topology.app} has erased the key, but derived tables and sinks may not have its"
+                f" deletes after {timeout_s:g} s: waiting for {wait.waits_for}",
+                code=TIMED_OUT,
+                hint="the workers go on; call forget again to wait for them",
+            ) from None
     return list(command.plan.steps)
+
+
+def _topics_that_only_lag(topology: Topology, erased: Collection[str]) -> set[str]:
+    """The outboxes, and the repartition topics behind them that carry no deletes of these stores."""
+    writes = [written for task in topology.sub_topologies for written in task.writes]
+    lagging = steps_from(*(written.node for written in writes if written.node.is_outbox))
+    stores = (node.served_step for _, node in topology.stores() if not node.served_step.events)
+    deleting = [step for step in stores if step.name in erased or step not in lagging]
+    lagging -= steps_from(*deleting)
+    needed = {written.topic.name for written in writes if written.node not in lagging}
+    return {written.topic.name for written in writes} - needed

@@ -81,6 +81,9 @@ class KafkaConnection(Connection):
             )
         return identity
 
+    def known_topic_id(self, topic: str) -> str:
+        return identity.topic_id if (identity := self._identities.get(topic)) else ""
+
     def offsets(
         self, parts: Collection[Partition], at: Literal["now", "earliest"] | int
     ) -> Offsets:

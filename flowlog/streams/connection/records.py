@@ -9,11 +9,21 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 
-class Sent(NamedTuple):
-    """The result of `topic.send`: the partition and offset at which the record was written."""
+class _Place(NamedTuple):
+    """The fields of `Sent` that a program may unpack."""
 
     partition: int
     offset: int
+
+
+class Sent(_Place):
+    """The result of `topic.send`: the partition and offset at which the record was written.
+
+    Attributes:
+        token: a text for the `after=` of a read, also in another process or over HTTP.
+    """
+
+    token: str = ""
 
 
 @dataclass(frozen=True)

@@ -13,6 +13,7 @@ from flowlog.client.records import Headers as RawHeaders
 from flowlog.client.records import OutgoingRecord
 from flowlog.errors import ConfigError
 from flowlog.registry.errors import RegistryError
+from flowlog.streams.queries.write_tokens import Write, checksum_of
 from flowlog.streams.records import TIMESTAMP_MAX_MS, Headers, Tombstone, timestamp_ms_of
 from flowlog.streams.serdes.losses import losses
 from flowlog.streams.serdes.serde import Serde
@@ -66,6 +67,12 @@ def send_record(
         record.headers,
         lambda headers: connection.send(topic.name, replace(record, headers=tuple(headers))),
     )
+
+
+def with_token(connection: Connection, topic: str, sent: Sent) -> Sent:
+    """Give the result of a send its token."""
+    sent.token = Write(topic, *sent, checksum_of(connection.known_topic_id(topic))).token
+    return sent
 
 
 def encode_checked(serde: Serde[Any], given: Any, what: str, topic: str) -> bytes:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from typing import Final, TypeVar
 
-from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
+from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError, topic_not_found
 from flowlog.client.topics import NewTopic
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.topology import ANY_TIME
@@ -64,6 +64,17 @@ def create(
             error.hint = f"the app needs this topic with {_listed(needed)}"
         raise
     log.info("topic %s created", topic.name)
+
+
+def is_hidden(admin: Admin, topic: str) -> bool:
+    """Whether the ACLs hide a topic that the cluster does not list, so that the app could not use it."""
+    try:
+        admin.refuse_hidden([topic])
+    except ClientError as error:
+        if error.code != NOT_ALLOWED:
+            raise
+        return True
+    return False
 
 
 def _create_with_fewer(admin: Admin, topic: NewTopic, needed: Mapping[str, str]) -> None:

@@ -18,7 +18,16 @@ from typing import (
 
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.operators.event_sourcing.command_records import ORIGIN, is_replayed, origin_in
+from flowlog.streams.operators.event_sourcing.command_records import (
+    CAUSATION_ID,
+    CORRELATION_ID,
+    EVENT_ID,
+    ORIGIN,
+    is_replayed,
+    origin_in,
+)
+from flowlog.streams.operators.event_sourcing.event_ids import chain_headers, id_in
+from flowlog.streams.operators.event_sourcing.metadata import metadata_headers, metadata_in
 from flowlog.streams.operators.steps.state_maps import StateMaps
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.records import (
@@ -83,6 +92,8 @@ class Ids(Protocol):
     See `runtime.results.record_ids.RecordIds`.
     """
 
+    is_replaying: bool
+
     def next_number(self, message: Any) -> int: ...
 
     def note_command(self, message: Any) -> None: ...
@@ -98,7 +109,7 @@ class Ctx(Generic[Key_co]):
     """A user function's context: the current record's metadata, and ways to send and set timers.
 
     The object is reused for every record: do not keep it. `fl.Ctx[str]` tells a type checker the
-    type of `key`.
+    type of `key`. In an aggregate's handler it has only `key`, `timestamp` and `metadata`.
     """
 
     __slots__ = (
@@ -163,12 +174,22 @@ class Ctx(Generic[Key_co]):
     def id(self) -> str:
         """An idempotency key: a UUID that is the same whenever this step gets this record again.
 
+        For an aggregate's event, that holds in a rebuild and after a reset or a restore too.
         It differs between steps, records, timers and the results of a generator. A table's update
         is not redone as it was, so it gets a new id each time, which only its retries share.
         """
         if self._ids is None:
             raise RuntimeError("this function's fl.Ctx has no id")
         return self._id or self._ids.id_of(self._message, self._key, self._number)
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the app gets this record again only to recompute its state.
+
+        That is so for every record and timer in a rebuild, and for an aggregate's earlier events after a
+        reset or in a backfill. It is not so for a retry, or for a record whose work a crash has undone.
+        """
+        return is_replayed(self._message) or (self._ids is not None and self._ids.is_replaying)
 
     @property
     def key(self) -> Key_co:
@@ -180,6 +201,26 @@ class Ctx(Generic[Key_co]):
     def headers(self) -> Headers:
         """The headers of the source record."""
         return [] if self._message is None else self._message.headers() or []
+
+    @property
+    def metadata(self) -> dict[str, str]:
+        """The metadata of the event that the record comes from; empty if there is none."""
+        return metadata_in(dict(self.headers))
+
+    @property
+    def event_id(self) -> str | None:
+        """The id of the event that the record comes from, if it does; see `fl.HistoryEntry`."""
+        return id_in(dict(self.headers), EVENT_ID)
+
+    @property
+    def causation_id(self) -> str | None:
+        """The id of the event that caused this one, if a process manager sent its command."""
+        return id_in(dict(self.headers), CAUSATION_ID)
+
+    @property
+    def correlation_id(self) -> str | None:
+        """The id of the event's whole chain of commands and events."""
+        return id_in(dict(self.headers), CORRELATION_ID)
 
     @property
     def topic(self) -> str:
@@ -251,10 +292,12 @@ class Ctx(Generic[Key_co]):
         *,
         id: str | None = None,
         expected_version: int | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> None:
         """Send a command to an aggregate; it commits with the current record, and is decided later.
 
-        It does nothing for an event that is replayed.
+        It does nothing for an event that is replayed. The command has the ids of its cause and its
+        chain, but not the cause's metadata, unless you pass `metadata=ctx.metadata`.
         """
         if key is None or command is None:
             raise TypeError("ctx.execute needs a key and a command")
@@ -262,7 +305,8 @@ class Ctx(Generic[Key_co]):
         if not is_replayed(self._message):
             due_ms = self._message.due_ms if isinstance(self._message, TimerCause) else 0
             at_ms = max(self.timestamp, due_ms)  # A wall-clock timer is ahead of stream time.
-            headers = [*headers, (ORIGIN, b"%d" % (origin_in(self.headers) or at_ms))]
+            origin = ORIGIN, b"%d" % (origin_in(self.headers) or at_ms)
+            headers = [*headers, *metadata_headers(metadata), origin, *chain_headers(self._message)]
             self.send(topic, command, key=key, timestamp=at_ms, headers=headers)
             if self._ids is not None:
                 self._ids.note_command(self._message)

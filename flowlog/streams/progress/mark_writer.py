@@ -16,7 +16,7 @@ from .stream_time import StreamTime
 from .upstream import Upstream
 
 
-class Outbox(Protocol):
+class MarkOutput(Protocol):
     """The interface to a task's buffer of outgoing records, to which marks are added."""
 
     def add_to(self, topic: str, partition: int, rows: Sequence[Any]) -> None: ...
@@ -63,7 +63,7 @@ class MarkWriter:
         upstream: Upstream,
         time: StreamTime | None,
         inputs: AllInputs,
-        outbox: Outbox,
+        output: MarkOutput,
     ) -> None:
         self.now_s = 0.0
         """As of the commit that is being written."""
@@ -86,7 +86,7 @@ class MarkWriter:
         self.understated: set[str] = set()
         """The topics whose last mark was a joint one that said less than the task could."""
         self._plan, self._upstream, self._time = plan, upstream, time
-        self._outbox = outbox
+        self._output = output
         self._inputs = {
             topic: progress for topic, progress in inputs.items() if topic not in plan.reads
         }
@@ -101,7 +101,7 @@ class MarkWriter:
             topic, sent_ms = written.name, saved.sent.get(written.name, -1)
             self.sent[topic] = SentTime(sent_ms, written.grace_ms)
             if written.is_signed:
-                outbox.sign(topic, signature(written.number))
+                output.sign(topic, signature(written.number))
             if written.loop_inputs and time is not None:
                 self._loops[topic] = time.without(written.loop_inputs, sent_ms)
 
@@ -121,7 +121,7 @@ class MarkWriter:
             self._processed_ms = last_ms
         for written in self._plan.writes:
             is_plain = written.reports_progress and self._is_direct(written)
-            row = self._outbox.last_row(written.name) if is_plain else None
+            row = self._output.last_row(written.name) if is_plain else None
             if row is not None and (
                 written.name in self.retimed or (row[4] is not None and row[2] != time_of(row[4]))
             ):
@@ -163,7 +163,7 @@ class MarkWriter:
     def write(
         self, stream_time_ms: int, is_holding: Callable[[Any], bool], joint: JointMarks | None
     ) -> None:
-        """Add the marks that have changed to the joint ones, or else to the outbox.
+        """Add the marks that have changed to the joint ones, or else to the output.
 
         `is_holding`: whether a step holds results back until time advances.
         """
@@ -182,7 +182,7 @@ class MarkWriter:
     def _write_alone(self, topic: str, state: int, report: Report) -> None:
         row = None, pack_mark(report.number, report.time_ms, state), max(0, report.processed_ms)
         for partition in range(self._plan.partition_counts[topic]):
-            self._outbox.add_to(topic, partition, [row])
+            self._output.add_to(topic, partition, [row])
 
     def _mark(
         self, written: WrittenTopic, stream_time_ms: int, is_holding: Callable[[Any], bool]
@@ -223,12 +223,12 @@ class MarkWriter:
     def _was_quiet(self, topic: str, at_s: float) -> bool:
         """Whether no record has gone to the topic since a whole `wait` before this moment."""
         return (
-            self._outbox.quiet_s(topic, self.now_s) - (self.now_s - at_s) > self._plan.timing.wait_s
+            self._output.quiet_s(topic, self.now_s) - (self.now_s - at_s) > self._plan.timing.wait_s
         )
 
     def _is_direct(self, written: WrittenTopic) -> bool:
-        """Whether its records go from the app's input to the topic at once."""
-        return not (self._plan.reads or written.holders)
+        """Whether its records go from the app's input to the topic at once, and give it its time."""
+        return not (self._plan.reads or written.holders or written.is_outbox)
 
     def _sent_ms(self, sent_ms: int) -> int:
         """Lower the latest time that the task has sent, if one of its streams is still behind."""

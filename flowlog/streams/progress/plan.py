@@ -70,6 +70,7 @@ class WrittenTopic:
     loop_inputs: the inputs that its marks must not wait for, as they may wait for these marks.
     is_in_loop: readers expect a new mark of a writer that is behind them, so they need its exact time.
     has_own_clock: its holders use the time without `loop_inputs`, and its readers wait for them.
+    is_outbox: its readers go by the task's stream time, which the events that they do not get move too.
     """
 
     name: str
@@ -83,6 +84,7 @@ class WrittenTopic:
     loop_inputs: Collection[str]
     is_in_loop: bool = False
     has_own_clock: bool = False
+    is_outbox: bool = False
 
 
 @dataclass(frozen=True, slots=True)

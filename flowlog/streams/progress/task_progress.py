@@ -19,7 +19,7 @@ from .idleness import Idleness
 from .inputs import Inputs
 from .join_time import JoinHold, JoinTime
 from .joint_marks import JointMarks
-from .mark_writer import MarkWriter, Outbox
+from .mark_writer import MarkOutput, MarkWriter
 from .marks import mark_in, numbers_in, time_in
 from .merged_input import MergedInput
 from .plan import Plan, Saved, TaskName
@@ -76,7 +76,7 @@ class TaskProgress:
         *,
         buffers: Inputs,
         steps: Steps,
-        outbox: Outbox,
+        output: MarkOutput,
         next_offsets: dict[str, int],
     ) -> None:
         """`next_offsets`: the task's own, by topic. They are moved past trailing markers."""
@@ -115,7 +115,7 @@ class TaskProgress:
             hold = saved.join_hold and JoinHold(*saved.join_hold)
             self._join_time = JoinTime(self.time, hold, plan.timing.join_wait_s)
             self._set_join_time(saved)
-        self.marks = MarkWriter(plan, saved, upstream, self.time, self.inputs, outbox)
+        self.marks = MarkWriter(plan, saved, upstream, self.time, self.inputs, output)
         self.idleness = Idleness(plan.idle_close, self.inputs, upstream)
         self.hindrances = Hindrances(plan, buffers, upstream, self.time)
         self.needs_commit = False
@@ -373,7 +373,7 @@ class TaskProgress:
             may_idle: whether to look at wall-clock timers and `idle_close`; not while a rebuild limits
                 the task's input.
             is_draining: a rebuild asks the task to finish.
-            has_open_calls: records wait for calls, and may still open windows.
+            has_open_calls: records wait for calls, and may still open windows that `idle_close` closes.
         """
         self.needs_commit |= bool(self.marks.understated)
         self.alerts += self.hindrances.check(now_s)

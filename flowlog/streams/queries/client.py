@@ -9,7 +9,7 @@ from functools import cached_property
 from flowlog.client.cluster import Cluster
 from flowlog.client.topics import topic_ids
 from flowlog.errors import ConfigError
-from flowlog.streams.control.logs.stored_views import with_view_plans
+from flowlog.streams.control.logs.stored_views import with_stored_plans
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.graph.names import routed_topic
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
@@ -37,7 +37,7 @@ class QueryClient:
     @cached_property
     def topology(self) -> Topology:
         """With the plans that the views have at the first query. A reset may have changed them before."""
-        return with_view_plans(admin_of(self._cluster), self._code)
+        return with_stored_plans(admin_of(self._cluster), self._code)
 
     @cached_property
     def owners(self) -> Owners:

@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
 from math import inf
@@ -23,6 +23,9 @@ from flowlog.streams.control.logs.event_secrets import READ_WAIT_S, EventSecrets
 from flowlog.streams.errors import OutcomeUnknown, StateError
 from flowlog.streams.operators.event_sourcing import command_records as records
 from flowlog.streams.operators.event_sourcing import sealed_events as sealed
+from flowlog.streams.operators.event_sourcing.event_ids import id_in, missing_ids
+from flowlog.streams.operators.event_sourcing.metadata import metadata_in
+from flowlog.streams.operators.event_sourcing.model import HandlerCtx
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.nodes import DeciderNode
@@ -51,12 +54,20 @@ class HistoryEntry:
         version: 1 for the first.
         timestamp: when its command reached the broker, in ms since 1970.
         id: the id of that command, if it had one.
+        metadata: that command's `metadata=`.
+        event_id: a UUID that never changes. Like the next two, `==` ignores it.
+        causation_id: the id of the event for which a process manager sent the command, if one did.
+        correlation_id: the same for all events of a chain of commands and events.
     """
 
     version: int
     timestamp: int
     event: Any
     id: str | None
+    metadata: dict[str, str] = field(default_factory=dict, hash=False)
+    event_id: str = field(default="", compare=False)
+    causation_id: str | None = field(default=None, compare=False)
+    correlation_id: str = field(default="", compare=False)
 
 
 class EventHistory:
@@ -119,7 +130,8 @@ class EventHistory:
             for entry in entries:
                 if at_ms is not None and entry.timestamp > at_ms:
                     break
-                state, reached = self._model.apply(state, entry.event), entry.version
+                ctx = HandlerCtx(self._node.state_key_serde, key, entry.timestamp, entry.metadata)
+                state, reached = self._model.apply(state, entry.event, ctx), entry.version
         if version is not None and reached < version:
             raise ConfigError(
                 f"{self._model.name} has version {reached} of {self._shown(key)}, not {version}"
@@ -195,10 +207,19 @@ class EventHistory:
             if self.secrets is None:
                 raise sealed.not_erasable(self._model.name)
             secret = self.secrets.find(key, sealed.era_in(headers))
-            value = sealed.unseal(secret, key, value, headers)
-        command_id = (headers.get(records.ID) or b"").decode(errors="backslashreplace")
-        event = self._model.events.decode(value)
-        return HistoryEntry(version, message.timestamp()[1], event, command_id or None)
+            value, tags = sealed.unseal(secret, key, value, message.headers())
+            headers = dict(tags)
+        headers.update(missing_ids(message, headers))
+        return HistoryEntry(
+            version,
+            message.timestamp()[1],
+            self._model.events.decode(value),
+            id=id_in(headers, records.ID),
+            metadata=metadata_in(headers),
+            event_id=id_in(headers, records.EVENT_ID) or "",
+            causation_id=id_in(headers, records.CAUSATION_ID),
+            correlation_id=id_in(headers, records.CORRELATION_ID) or "",
+        )
 
     def _shown(self, key: bytes) -> str:
         return repr(self._node.state_key_serde.decode(key))

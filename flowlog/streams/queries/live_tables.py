@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future
 from dataclasses import replace
 from itertools import chain, islice
@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from msgspec import structs
 
+from flowlog.base.background import in_background
 from flowlog.client.cluster import Cluster
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import NotHereError, StateError
@@ -28,6 +29,7 @@ from .reading import naming_versions
 from .remote import RoutedTables
 from .version_tables import OtherVersionTables, VersionSwitchedError, VersionTables
 from .version_watch import LiveVersion, VersionWatch
+from .write_tokens import Write
 
 T = TypeVar("T")
 
@@ -143,6 +145,14 @@ class LiveTables:
             )
         except FlowlogError:  # `find` raises it too, unless another version is live by now.
             return no_answer()
+
+    def await_write(
+        self, write: Write, table: str, keys: Collection[bytes] | None, wait_s: float
+    ) -> Future[None]:
+        def wait(tables: VersionTables, left: ReadOptions) -> None:
+            tables.wait_at_worker(write, table, keys, left)
+
+        return in_background(lambda: self.on_live(ReadOptions(wait_s), wait), "flowlog-wait")
 
     def read_partition(self, query: Query, partition: int, options: ReadOptions) -> Page:
         def read(tables: VersionTables, left: ReadOptions) -> Page:

@@ -8,7 +8,7 @@ It also declares `QueryService`, the interface for queries on the partitions of 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -30,6 +30,7 @@ from .key_places import SAMPLE, KeyPlaces
 from .open_reads import OpenReads
 from .paging import Cursor, Rows
 from .query import Page, Query, read_page
+from .write_tokens import Write
 
 if TYPE_CHECKING:  # Declaring an app must not load the client, or the formats of a worker.
     from flowlog.client.offsets import Partition
@@ -148,6 +149,17 @@ class QueryService(Protocol):
         """
         ...
 
+    def await_write(
+        self, write: Write, table: str, keys: Collection[bytes] | None, wait_s: float
+    ) -> Future[None]:
+        """Start to wait until the owners of these keys, or of all, show a write; does not block.
+
+        It raises these errors, or the future has them:
+            ConfigError: the write is not in this cluster, or cannot reach the table.
+            ClientError: TIMED_OUT; it names what is missing.
+        """
+        ...
+
     def scan_here(self, query: Query, *, after: Cursor | None = None) -> Rows:
         """See `LocalTables.scan_here`."""
         ...
@@ -165,12 +177,18 @@ class QueryService(Protocol):
         ...
 
 
+StartWait = Callable[[Write, str, Collection[int] | None, float], Future[None]]
+"""See `WriteWaits.start`."""
+
+
 class LocalTables:
     """The query service that answers from the stores of local tasks."""
 
     def __init__(self, host: TaskHost) -> None:
         self.event_index_of: Callable[[Partition], Store | None] = lambda part: None
         """Set where the events of aggregates are indexed."""
+        self.start_wait: StartWait | None = None
+        """Set where a worker runs."""
         self._host = host
         self._open_reads = OpenReads(self.shows_answers, self._last_answer_of)
         self._places: dict[str, KeyPlaces] = {}
@@ -209,6 +227,18 @@ class LocalTables:
     def ask_owner(self, table: str, key: bytes, options: ReadOptions) -> Future[Page | None]:
         """See `QueryService.ask_owner`. There is no other worker to ask."""
         return no_answer()
+
+    def await_write(
+        self, write: Write, table: str, keys: Collection[bytes] | None, wait_s: float
+    ) -> Future[None]:
+        """See `QueryService.await_write`."""
+        self.node(table)
+        if self.start_wait is None:
+            raise NotHereError("no worker runs here, so the table gets no writes")
+        if keys is None:
+            return self.start_wait(write, table, None, wait_s)
+        partitions = {number for key in keys for number in self._partitions_of(table, key)}
+        return self.start_wait(write, table, partitions, wait_s)
 
     def find(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         """All rows of one key, from the worker that owns it.
@@ -293,9 +323,10 @@ class LocalTables:
             )
         if task is not None and task.is_loaded:
             position = position_of(task)  # what is read may be newer, but not older
+            number = task.committed_position.commit_number
             with suppress(StoreClosedError):  # the task was just revoked
                 page = self._read_store(task.stores[query.table], node, query, partition)
-                return replace(page, partition=partition, position=position)
+                return replace(page, partition=partition, position=position, commit_number=number)
         raise NotHereError(
             f"partition {partition} of table {query.table!r} is not here",
             owner=self._host.known_owner_of(task_id),

@@ -54,7 +54,10 @@ class Cursor:
         except ValueError:
             cursor = None
         if cursor is None or str(cursor) != text:
-            raise ConfigError(f"{text!r} is not a valid cursor", hint="pass `next` unchanged")
+            raise ConfigError(
+                f"{text!r} is not a valid cursor",
+                hint="pass `next`, or the token of a write, unchanged",
+            )
         return cursor
 
 

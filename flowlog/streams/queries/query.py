@@ -105,6 +105,7 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
 
     next: where to resume; None if there are no more rows.
     position: the input offsets that the rows reflect, as `{"clicks-3": 9120}`.
+    commit_number: the rows are of this commit of their task, or a later one; 0 from a standby or 0.5.0.
     lag: the serving standby's lag in changelog records; None if not served by a standby.
     complete_since_ms: windows before this time may be past their retention.
     snapshot: for a filtered read, "held", or "lost" if the read must start again. It is "" from a
@@ -131,6 +132,7 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
     index_tags: bytes = b""
     index_failure: str = ""
     partitions: list[Page] | None = None
+    commit_number: int = 0
 
 
 def key_query(table: str, key: bytes, *, since_ms: int = 0, until_ms: int = TIME_MAX_MS) -> Query:

@@ -6,9 +6,10 @@ import logging
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from itertools import chain, islice
 from typing import Any, Final, Generic, TypeVar
 
@@ -26,6 +27,7 @@ from flowlog.streams.queries.paging import Cursor, Rows
 from flowlog.streams.queries.query import Page, Query, Row, key_query, key_range_query
 from flowlog.streams.queries.retention import incomplete_text
 from flowlog.streams.queries.texts import Time, time_span
+from flowlog.streams.queries.write_tokens import After, write_of
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.nodes import StoreNode
 
@@ -76,12 +78,58 @@ _PRODUCER_HINT: Final = (
 _OTHER_CODE_HINT: Final = "the workers have other classes than this program: update it, or let its class ignore new fields"
 
 
+class WriteWait:
+    """The wait of a read for the write in its `after=`. It does nothing without one, or a second time."""
+
+    def __init__(
+        self,
+        node: StoreNode,
+        queries: QueryService,
+        after: After,
+        wait: Duration,
+        keys: Iterable[Any] | None = None,
+    ) -> None:
+        """`keys`: those that will be read; None for all. Raises ConfigError for a bad argument."""
+        self._start: Callable[[], Future[None]] | None = None
+        if after is None:
+            return
+        if is_in_step():
+            raise ConfigError(
+                "a step cannot read with after=: the write may wait for that step",
+                hint="join the table with @app.join",
+            )
+        encoded = None if keys is None else [encode_key(node, key) for key in keys]
+        wait_s = to_ms(wait) / 1000
+        self._start = partial(queries.await_write, write_of(after), node.name, encoded, wait_s)
+
+    def wait(self) -> None:
+        """Block until the table shows the write. Raises as `QueryService.await_write`."""
+        if self._start is not None:
+            self._start().result()
+            self._start = None
+
+    async def wait_async(self) -> None:
+        """Like `wait`."""
+        if self._start is not None:
+            from flowlog.base.awaiting import result_of  # Declaring an app must not load asyncio.
+
+            await result_of(self._start())
+            self._start = None
+
+
 class Scan(AsyncIterator[T]):
     """The rows of a table, for `async for` or a blocking `for`; they are fetched lazily."""
 
     def __init__(
-        self, reader: Reader[Any, Any], rows: Rows, value_of: Callable[[Row], T], limit: int | None
+        self,
+        reader: Reader[Any, Any],
+        rows: Rows,
+        value_of: Callable[[Row], T],
+        limit: int | None,
+        first: WriteWait | None = None,
     ) -> None:
+        """`first`: what to wait for before the first row is fetched."""
+        self._first = first
         self._table = reader.node.name
         self._rows = rows
         self._value_of = value_of
@@ -107,12 +155,16 @@ class Scan(AsyncIterator[T]):
 
     async def __anext__(self) -> T:
         if not self._ready:
+            if self._first is not None:
+                await self._first.wait_async()
             self._ready = await in_thread(self._fetch)
         if not self._ready:
             raise StopAsyncIteration
         return self._take()
 
     def __iter__(self) -> Iterator[T]:
+        if self._first is not None:
+            self._first.wait()
         while True:
             self._ready = self._ready or self._fetch()
             if not self._ready:
@@ -165,6 +217,10 @@ class Reader(Generic[K, V]):
         since_ms, until_ms = time_span(since, until, self.queries.now_ms())
         return replace(query, since_ms=since_ms, until_ms=until_ms)
 
+    def after(self, write: After, wait: Duration, keys: Iterable[K] | None = None) -> WriteWait:
+        """The wait for a write to show in these keys, or in all."""
+        return WriteWait(self.node, self.queries, write, wait, keys)
+
     async def look_up(self, key: K, *, stale_ok: bool, wait: Duration) -> Page:
         """The page with the key's row, or with none, in a table without windows."""
         table = self.node.name
@@ -207,12 +263,14 @@ class Reader(Generic[K, V]):
         [page] = rows.pages.values()
         return Answer(windows, page.partition, page.position, page.lag, rows.complete_since_ms)
 
-    def scan(self, query: Query, options: ReadOptions, limit: int | None) -> Scan[tuple[K, Any]]:
+    def scan(
+        self, query: Query, options: ReadOptions, limit: int | None, first: WriteWait | None = None
+    ) -> Scan[tuple[K, Any]]:
         """The keys of a `range_query`, each with its value or its window."""
         if self.node.window is not None:
-            return Scan(self, self.queries.scan(query, options), self.window_item, limit)
+            return Scan(self, self.queries.scan(query, options), self.window_item, limit, first)
         rows = self.queries.scan(replace(query, wanted_rows=limit), options)
-        return Scan(self, rows, self.item, limit)
+        return Scan(self, rows, self.item, limit, first)
 
     def with_keys(self, rows: Iterable[Row]) -> Iterator[Row]:
         """Yield the rows whose keys can be decoded; warn about the first that cannot.
@@ -326,9 +384,9 @@ def naming_versions(queries: QueryService, *kinds: type[Exception]) -> Iterator[
         raise
 
 
-def read_options(wait: Duration, stale_ok: bool) -> ReadOptions:
-    """Build `ReadOptions` from the user's arguments."""
-    return ReadOptions(to_ms(wait) / 1000, stale_ok)
+def read_options(wait: Duration, stale_ok: bool, after: After = None) -> ReadOptions:
+    """Build `ReadOptions` from the user's arguments. A standby may lack the write in `after`."""
+    return ReadOptions(to_ms(wait) / 1000, stale_ok and after is None)
 
 
 async def in_thread(function: Callable[[], T]) -> T:

@@ -136,7 +136,8 @@ class RoutedTables(LocalTables):
                 f"this is a worker of {self._worker.topology.app}, not {request.app}"
             )
         sub_topology, node = self.node(request.query.table)
-        if ids_differ(request.topic_id, self._topic_id(sub_topology)):
+        has_moved = self._has_moved_from(request.topic_id, sub_topology)
+        if not has_moved and ids_differ(request.topic_id, self._topic_id(sub_topology)):
             raise NotHereError(f"this worker of {request.app} is connected to another cluster")
         count = self._worker.partition_count(sub_topology)
         if self._worker.topology.placement.number and request.partition_count != count:
@@ -148,6 +149,9 @@ class RoutedTables(LocalTables):
         if request.keys:
             return Page([], partitions=self._read_keys(request.query.table, request.keys))
         try:
+            if has_moved:
+                options = ReadOptions(wait_s=0, stale_ok=request.stale_ok)
+                return self._read_anywhere(options, count, request.query, request.partition)
             return self._read_own(request.query, request.partition, stale_ok=request.stale_ok)
         except NotHereError:
             standby_page = (
@@ -160,6 +164,16 @@ class RoutedTables(LocalTables):
             if error.code != INDEX_FAILED:
                 raise
             return Page([], index_failure=str(error))
+
+    def _has_moved_from(self, topic_id: str, sub_topology: SubTopology) -> bool:
+        """Whether a table is behind an outbox, and the sender expects it in the task of the aggregate.
+
+        A client of 0.5.0 does, and so does one that has connected before the move.
+        """
+        topology = self._worker.topology
+        if not topic_id or not (name := topology.outboxes.get(sub_topology.sources[0].topic.name)):
+            return False
+        return topic_id == self._topic_id(self.node(name)[0])
 
     def _read_keys(self, table: str, keys: Mapping[int, list[bytes]]) -> list[Page]:
         """A page for each of these partitions that can be read here."""

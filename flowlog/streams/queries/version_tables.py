@@ -6,8 +6,9 @@ table, and the worker says how many partitions and which types the table has.
 
 from __future__ import annotations
 
+import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import Future
 from dataclasses import replace
 from functools import cached_property
@@ -31,12 +32,16 @@ from .local import PAUSE_S, ReadOptions, no_answer
 from .owners import Owners
 from .query import Page, Query
 from .remote import Forwarded, RoutedTables, has_other_index
+from .remote_waits import WaitRequest, let_a_worker_wait
 from .shared_requests import Route
 from .table_listing import TableListing, fetch_listing, window_in
 from .version_watch import LiveVersion, VersionWatch
+from .write_tokens import Write
 
 LISTING_S: Final = 2.0
 """For how long a worker's tables count as known. A deploy may change them within a version."""
+ROUTING_WAIT_S: Final = 2.0
+"""For how long a wait leaves it to another to find out which worker has a table."""
 _SAME_CODE_HINT: Final = "run this program with the live version's code, or with types that fit it"
 
 
@@ -51,6 +56,7 @@ class VersionTables(RoutedTables):
         super().__init__(host)
         self.live = live
         self._watch = watch
+        self._routing = threading.Lock()
 
     def prepare(self, table: str, options: ReadOptions) -> None:
         """Find out all that a query of this table needs. The client's own code says it."""
@@ -59,6 +65,32 @@ class VersionTables(RoutedTables):
         """Raises VersionSwitchedError unless the version has been live at or after this time."""
         if self._watch.current(asked_s) != self.live:
             raise VersionSwitchedError(f"{self.live.app} is no longer the live version")
+
+    def wait_at_worker(
+        self, write: Write, table: str, keys: Collection[bytes] | None, options: ReadOptions
+    ) -> None:
+        """Like `await_write`, but it blocks. The first key's owner needs the fewest requests."""
+        self.prepare(table, options)
+        asked_s = time.monotonic()
+        # Each wait has a thread. On a new connection, only the first should ask the cluster for its layout.
+        is_locked = self._routing.acquire(timeout=min(options.wait_s, ROUTING_WAIT_S))
+        try:
+            owners = self._worker.owners
+            partition = self._partitions_of(table, next(iter(keys)))[0] if keys else 0
+            task_id = TaskId(self.node(table)[0].number, partition)
+        finally:
+            if is_locked:
+                self._routing.release()
+
+        def addresses(is_repeated: bool) -> list[str]:
+            if is_repeated:
+                self.check_live()
+                owners.refresh()
+            return sorted(owners.addresses(), key=lambda address: address != owners.get(task_id))
+
+        request = WaitRequest(self.live.app, write.token, None if keys is None else list(keys), 0)
+        let_a_worker_wait(self._worker.access, addresses, table, request, options)
+        self.check_live(asked_s)
 
     def _query_others(
         self,

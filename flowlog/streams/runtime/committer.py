@@ -137,8 +137,8 @@ class Committer:
         links = self._links
         started_s = links.clock.monotonic_s()
         self._check_matches(is_releasing=bool(released))
-        has_read = any(task.next_offsets != task.committed_offsets for task in tasks)
-        if has_read and not links.output.transactional_id:
+        needs_counts = any(task.needs_partition_counts for task in tasks)
+        if needs_counts and not links.output.transactional_id:
             links.topics.check_before_commit()
         give_up = self._patience(started_s, is_releasing=bool(released))
         self._check.maybe_check(self._tasks.running.values(), give_up)
@@ -155,7 +155,7 @@ class Committer:
         for task in tasks:  # All steps have run, so no transaction waits for them.
             self._steps.send(task)
         self._steps.send_marks(marks)
-        if has_read and links.output.transactional_id:  # The producer gets ready meanwhile.
+        if needs_counts and links.output.transactional_id:  # The producer gets ready meanwhile.
             links.topics.check_before_commit()
         positions = {task: self._position(task, task.id in released) for task in tasks}
         offsets = self._offsets(positions)
@@ -176,7 +176,7 @@ class Committer:
         self._tasks.counters.note_commit(self.last_commit_s - started_s)
         if offsets:
             self.on_commit(started_s)
-        links.topics.maybe_trim(offsets)
+        links.topics.maybe_trim(_settled(offsets, positions))
         if released:
             self._note_changelog_ends([task for task in tasks if task.id in released])
         if links.clock.monotonic_s() >= self._next_store_flush_s:
@@ -325,3 +325,20 @@ def _too_large(offsets: Sequence[Committed]) -> StateError:
         hint="raise the brokers' offset.metadata.max.bytes, or give the app's tables and steps"
         " shorter names",
     )
+
+
+def _settled(
+    offsets: Sequence[Committed], positions: Mapping[Task, TaskPosition]
+) -> Sequence[Committed]:
+    """The offsets from before the records that wait for calls. If the commits expire, those are read again."""
+    settled = {
+        (topic, task.partition): offset
+        for task, position in positions.items()
+        for topic, offset in position.settled.items()
+    }
+    return [
+        Committed(entry.topic, entry.partition, settled[part], None)
+        if (part := (entry.topic, entry.partition)) in settled
+        else entry
+        for entry in offsets
+    ]

@@ -32,6 +32,8 @@ MESSAGE_BYTES: Final = 200
 """What a buffered message takes beside its key, value and headers."""
 KEPT_BYTES: Final = 128 << 10
 """The memory budget does not pause a partition that has less."""
+OUTBOX_MESSAGES: Final = BATCH_RECORDS
+"""Enough of an outbox's partition. Its task may take none for days, and queues many records for their calls."""
 
 
 class Intake:
@@ -145,12 +147,15 @@ class Intake:
         for topic in buffers.values():
             topic.rescale()
         self._memory.input_bytes = sum(map(_bytes_of, buffers.values()))
-        if self._memory.input_bytes <= self._memory.input_max_bytes:
-            return
-        share_bytes = max(KEPT_BYTES, self._memory.input_max_bytes // len(buffers))
-        for part in sorted(buffers.keys() - self._over_budget.keys()):
-            topic = buffers[part]
-            enough = 2 + share_bytes * len(topic) // _bytes_of(topic)
+        outboxes = self._topics.topology.outboxes
+        limits = {part: OUTBOX_MESSAGES for part in buffers if part[0] in outboxes}
+        if self._memory.input_bytes > self._memory.input_max_bytes:
+            share_bytes = max(KEPT_BYTES, self._memory.input_max_bytes // len(buffers))
+            for part, topic in buffers.items():
+                enough = 2 + share_bytes * len(topic) // _bytes_of(topic)
+                limits[part] = min(enough, limits.get(part, enough))
+        for part in sorted(limits.keys() - self._over_budget.keys()):
+            topic, enough = buffers[part], limits[part]
             if self._stock_of(part) >= enough:
                 if part not in self._paused:
                     self._reader.pause([part])

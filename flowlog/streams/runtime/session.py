@@ -15,7 +15,7 @@ from typing import Final, Self
 
 from flowlog.streams.control.logs.event_secrets import EventSecrets
 from flowlog.streams.control.logs.matches import MatchWatch
-from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.startup.outboxes import placed_with_outboxes
 from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Clock, GroupTerms, Transport
@@ -186,7 +186,8 @@ class Session:
     def is_outdated(self) -> bool:
         """Whether the next session has other topics, or runs the steps that a build or a recompute left out."""
         is_recomputed = self._backlog is not None and self._backlog.kept is not self._kept
-        return self.links.matches.has_changed or self.links.guard.is_outdated or is_recomputed
+        has_other_topics = self.links.matches.has_changed or self.links.topics.has_new_outboxes
+        return has_other_topics or self.links.guard.is_outdated or is_recomputed
 
     def step(self) -> None:
         """One pass of its work. Raises as `TaskLoop.step`, and the error of a failed connector."""
@@ -252,6 +253,7 @@ class Session:
             has_transactions=bool(links.output.transactional_id),
             loaded_first=options.connectors.awaited_tables if options.connectors else (),
             list_paths=topics.list_paths,
+            is_live=links.guard.role.is_live,
         )
         self.out_of_order = around.out_of_order
         check = StateCheck(
@@ -334,7 +336,7 @@ def _connect(
 ) -> Links:
     admin = transport.open_admin()
     quick_admin = transport.open_admin(is_quick=True)
-    topology = as_placed(admin, app.topology())
+    topology = placed_with_outboxes(admin, app.topology())
     guard = stack.enter_context(closing(VersionGuard(transport, admin, topology)))
     guard.check()
     matches = stack.enter_context(closing(MatchWatch(transport, admin, topology)))

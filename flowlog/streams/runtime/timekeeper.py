@@ -12,6 +12,7 @@ from typing import Final
 from flowlog.base.logs import RARELY
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
+from flowlog.streams.topology.graph.walks import steps_from
 
 from .links import Links
 from .step_runner import StepRunner
@@ -65,7 +66,7 @@ class Timekeeper:
             now_s,
             may_idle=may_idle,
             is_draining=bool(guard.drain_request),
-            has_open_calls=task.calls.has_records,
+            has_open_calls=task.calls.has_records and _may_open_windows(task),
         )
         log_alerts(task)
         if task.wall_timers:
@@ -86,3 +87,14 @@ def log_alerts(task: Task) -> None:
         extra = RARELY if alert.is_repeated else None
         log.warning("%s: " + alert.text, task.app, *alert.arguments, extra=extra)
     task.progress.alerts.clear()
+
+
+def _may_open_windows(task: Task) -> bool:
+    """Whether a record that waits for a call may reach a step with `idle_close`."""
+    calls = task.calls
+    return any(
+        later.time.closes_when_idle
+        for step, queue in calls.queues.items()
+        if queue.records or calls.has_stored(step)
+        for later in steps_from(step)
+    )

@@ -53,6 +53,7 @@ class _RemoteInput:
     def __init__(self) -> None:
         self.ends = EndOffsets()
         self.offset = 0
+        """The committed one. Records below it may still wait for calls."""
         self.position: TaskPosition | None = None
         self.committed_s = inf
         """When this commit was first seen. Those that change nothing for readers count as one."""
@@ -140,7 +141,9 @@ class UpstreamWatch:
         complete_s = passable_s = inf
         for name in writer.inputs:
             if read := progress.inputs.get(name):
-                offset = task.committed_position.settled_offset(name, offsets.get(name, 0))
+                offset = task.committed_position.settled_offset(
+                    name, offsets.get(name, 0), writer.calls_beside
+                )
                 received_s = read.ends.complete_s(offset)
                 complete_s = min(complete_s, self._complete_s(name, received_s))
                 if name not in writer.circular:
@@ -164,7 +167,8 @@ class UpstreamWatch:
             if has_stopped and name not in self._repartitions:
                 complete_s = min(complete_s, read.asked_s)  # It reads no further in this version.
                 continue
-            received_s = read.ends.complete_s(read.offset)
+            offset = position.settled_offset(name, read.offset, writer.calls_beside)
+            received_s = read.ends.complete_s(offset)
             complete_s = min(complete_s, self._complete_s(name, received_s))
             if name not in writer.circular:
                 passable_s = min(passable_s, self._passable_s(name, received_s, position))
@@ -240,12 +244,19 @@ class UpstreamWatch:
 def _note_commit(remote: _RemoteInput, entry: Committed, answer: _Answer) -> None:
     before, position = remote.position, decode_position(entry.metadata)
     offset = max(0, entry.offset)
-    if position is not None:
-        offset = position.settled_offset(entry.topic, offset)
-    if before is None or offset != remote.offset or before.due or before.backfills:
+    has_moved = offset != remote.offset or _waiting_calls(before) != _waiting_calls(position)
+    if before is None or has_moved or before.due or before.backfills:
         remote.committed_s = answer.seen_s
     remote.offset, remote.position, remote.asked_s = offset, position, answer.asked_s
-    remote.ends.forget_below(offset)
+    remote.ends.forget_below(position.settled_offset(entry.topic, offset) if position else offset)
+
+
+def _waiting_calls(position: TaskPosition | None) -> object:
+    """All that `settled_offset` depends on."""
+    if position is None or not position.settled:
+        return None
+    steps = {step for step, calls in position.calls.items() if calls.has_records}
+    return steps, position.settled, position.settled_by_step
 
 
 def _owes_records(position: TaskPosition, topic: str) -> bool:

@@ -166,11 +166,8 @@ class VersionGuard:
         self._app, self._version = name_and_version(topology.app)
         self._log = VersionLog(admin, self._app)
         self._own_topics = {topic.name for topic in topology.internal_topics}
-        aggregates = topology.aggregate_topics()
-        self._commands = {aggregate.commands for aggregate in aggregates}
-        self._echoes = {
-            topic for aggregate in aggregates for topic in (aggregate.events, aggregate.outcomes)
-        }
+        self._commands = {aggregate.commands for aggregate in topology.aggregate_topics()}
+        self._echoes = topology.echo_topics()
         """What aggregates write and read again. The live version reads it to the end."""
         self._sources = set(topology.source_topics()) - self._own_topics - self._echoes
         self._topology = topology

@@ -66,6 +66,7 @@ from flowlog.streams.transports.kafka.transport import KafkaTransport
 
 from .commit_check import CommitsLostError
 from .reach_watch import CHECK_S, ReachWatch
+from .serving.write_waits import WriteWaits
 from .session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from .watchdog import CallTooLongError
 
@@ -145,7 +146,12 @@ class Worker(ServedWorker):
         self._trail_file = state_dir / f".{self._name}.running-batch"
         self.last_topology = app.topology()
         """That of its last session, or of the code before the first."""
-        self._folders = StoreFolders(state_dir / self._name, memory, app.topology().store_groups())
+        self._folders = StoreFolders(
+            state_dir / self._name,
+            memory,
+            app.topology().store_groups(),
+            deletes_former_guests=True,
+        )
         open_store = open_store or self._folders.open_store
         self.connectors = Connectors(app.topology().connectors, FileInputs(app.topology()).tables)
         for name, sources in sources_of_sinks(app.topology()).items():
@@ -168,6 +174,7 @@ class Worker(ServedWorker):
         self._http_address, self._open_pages = http, open_pages
         self._server: HttpServer | None = None
         self._tables = None
+        self._write_waits = WriteWaits(lambda: self._session, lambda: RoutedTables(self))
         self._reporter = Reporter()
         if http is None and self.connectors.endpoints:
             raise ConfigError(
@@ -216,6 +223,7 @@ class Worker(ServedWorker):
                 self._reach.close()
                 self.connectors.close()
                 self._stop_queries()
+                self._write_waits.close()
                 if self._server is not None:
                     self._server.stop()
                     self._server = None
@@ -340,13 +348,14 @@ class Worker(ServedWorker):
     def _serve_queries(self, session: Session) -> None:
         self._quick_cluster = self._transport.cluster.quick()
         self.owners = Owners(session.links.quick_admin, self._name, session.topology)
-        session.committer.on_commit = self.owners.renew_lease
+        session.committer.on_commit = self._note_commit
         self._session = session
         if self._http_address is not None:
             self._reporter.watch(session)
         tables = self._tables = RoutedTables(self)
         # The HTTP server may keep these tables for the next session.
         tables.event_index_of = lambda part: self._indexer.index_of(part)
+        tables.start_wait = self._write_waits.start
         self._app.set_query_service(tables)
         if self._http_address is not None and self._server is None:
             server = self._server = HttpServer(
@@ -355,6 +364,10 @@ class Worker(ServedWorker):
             self.own_address = server.start()
             log.info("%s: serving queries at %s", self._name, server.url)
         session.committer.address = self.own_address
+
+    def _note_commit(self, started_s: float) -> None:
+        self.owners.renew_lease(started_s)
+        self._write_waits.note_commit()
 
     def _stop_queries(self) -> None:
         """End the queries in this process. The HTTP port answers probes, and passes queries on."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import is_dataclass, replace
 from functools import partial, reduce
 from operator import or_
@@ -77,24 +77,31 @@ class Tagged:
         else:
             self.upcasts[kind] = upcast
 
-    def serde(self) -> Serde[Any]:
+    def serde(self, only: Sequence[type] = ()) -> Serde[Any]:
         """The serde of a stream of these values. It writes them for any topic, and reads every form.
 
         Its type is the union of the classes so far; its functions know later ones too.
+        `only`: the classes that the stream has, if not all.
         """
-        union = reduce(or_, self._by_class) if self._by_class else Any
+        union = reduce(or_, only or self._by_class or [Any])
         name = f"{self._what}s of {self._owner}"
         serde = Serde(
-            name, union, self.encode_output, self.decode, "json", schema_type=self.data_type
+            name,
+            union,
+            self.encode_output,
+            self.decode,
+            "json",
+            schema_type=partial(self.data_type, only) if only else self.data_type,
         )
         own = replace(serde, name=f"stored {name}", encode=self.encode)
         return replace(serde, on_own_paths=own)
 
-    def data_type(self) -> DataType:
-        """The union of all classes that it reads, each with its tag."""
+    def data_type(self, only: Sequence[type] = ()) -> DataType:
+        """The union of all classes that it reads, or `only` of these, each with its tag."""
         return union_of(
             replace(serde.data_type(), tag=(TAG, tag.decode()))
             for tag, serde in self._by_tag.items()
+            if not only or serde.type in only
         )
 
     def encode(self, value: Any) -> bytes:

@@ -56,7 +56,8 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     id: the `ctx.id` of the call, unless the source record alone determines it.
     outlives_reset: the step is a connector; or the record is from an event, and the step gets no
         replayed events.
-    may_owe_commands: it gets replayed events, which send no commands, and this one may lead to some.
+    may_owe_commands: it gets replayed events, and this one may lead to commands, or to calls that
+        `ctx.is_replaying` skips.
     era: of a source record in a repartition topic; see `ErasedKeys`.
     counted: the stores that have the record already, through a rebuild.
     uncertain: those of them that may lack it after all: a rollback has brought them back with a gap.

@@ -150,7 +150,8 @@ class ErasedKeys:
         known = [(key, lineage.origins_of(step) if step else set())]
         known += [(row_key, {origin}) for origin, row_key in row_keys]
         if message is not None:
-            known.append((message.key(), {message.topic()}))
+            topic = message.topic()
+            known.append((message.key(), self._origins_of_events.get(topic, {topic})))
         numbers = [0]
         for known_key, origins in known:
             for request in self.by_key.get(known_key or b"", ()):
@@ -179,6 +180,16 @@ class ErasedKeys:
         """The stores that take records, with the origins of their keys."""
         stores = lineage.keyed_stores(self._topology)
         return {store: lineage.origins_of(store) for store in stores if not store.follows_tables}
+
+    @cached_property
+    def _origins_of_events(self) -> dict[str, set[str]]:
+        """For each topic that a failed event may name, the origins of its aggregate's keys."""
+        topology, origins = self._topology, {}
+        for name, aggregate in topology.aggregates().items():
+            outboxes = (topic for topic, owner in topology.outboxes.items() if owner == name)
+            for topic in aggregate.events.topic, aggregate.events.commands_topic, *outboxes:
+                origins[topic] = {topic, *lineage.origins_of(aggregate)}
+        return origins
 
     @cached_property
     def _rewritten(self) -> set[str]:

@@ -123,7 +123,8 @@ class OpenCalls(msgspec.Struct, frozen=True, array_like=True):
     start_offset: no row lies before it.
     has_records: the rows are records that the task has passed, and not only results that it could get again.
     time_ms: the stream time of the downstream steps, if it has records.
-    has_events: the task has an aggregate, whose old events cause no effects after a reset.
+    has_events: the step follows an aggregate, whose old events cause no effects after a reset.
+    key_topic: the topic that the keys have instead, if the step has moved from that topic's task.
     """
 
     topic: str
@@ -133,6 +134,7 @@ class OpenCalls(msgspec.Struct, frozen=True, array_like=True):
     has_records: bool
     time_ms: int
     has_events: bool = False
+    key_topic: str = ""
 
 
 class StepEnd(msgspec.Struct, frozen=True, array_like=True):
@@ -238,10 +240,14 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     silent: those of its inputs that are silent, unless it is idle.
     reads_joint_marks: the task has repartition topics, and its worker understands a joint mark.
     passes_origins: the task has an aggregate, and its worker writes `command_records.ORIGIN`.
+    has_event_ids, awaits_outboxes: only in the task of an aggregate; see `jobs.outboxes`.
+    event_readers: the same, if it writes outboxes; see `analysis/event_readers.py`.
+    acts_on_new_events: the task's input may be events whose calls or commands a reset would leave out.
     walks: those that are not complete.
     due: the steps that owe results, and those that wait for them.
     calls: by step.
     settled: while records wait for calls, the offsets below which all results are written, by topic.
+    settled_by_step: the same for the records of one step, if those offsets are higher.
     unreported: its failed rows that wait for their report are of this commit or later; 0 if it has none.
     ends: by step; only in clusters that end with their test or their run.
     held, late_steps: only under `flowlog dev` and `flowlog run`; see `jobs.backlog`.
@@ -292,11 +298,16 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     silent: tuple[str, ...] = msgspec.field(default=(), name="sl")
     reads_joint_marks: bool = msgspec.field(default=False, name="jm")
     passes_origins: bool = msgspec.field(default=False, name="po")
+    has_event_ids: bool = msgspec.field(default=False, name="ei")
+    awaits_outboxes: bool = msgspec.field(default=False, name="ao")
+    event_readers: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict, name="ev")
+    acts_on_new_events: bool = msgspec.field(default=False, name="ce")
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
     walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
     due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")
     calls: dict[str, OpenCalls] = msgspec.field(default_factory=dict, name="ca")
     settled: dict[str, int] = msgspec.field(default_factory=dict, name="so")
+    settled_by_step: dict[str, dict[str, int]] = msgspec.field(default_factory=dict, name="ss")
     unreported: int = msgspec.field(default=0, name="uf")
     ends: dict[str, StepEnd] = msgspec.field(default_factory=dict, name="en")
     held: HeldTime | None = msgspec.field(default=None, name="hd")
@@ -322,9 +333,23 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
         held_ms = (calls.time_ms for calls in self.calls.values() if calls.has_records)
         return min([self.stream_time_ms, *held_ms])
 
-    def settled_offset(self, topic: str, committed_offset: int) -> int:
-        """The offset below which no record of a topic waits for a call."""
-        return min(committed_offset, self.settled.get(topic, committed_offset))
+    def settled_offset(
+        self, topic: str, committed_offset: int, beside: Collection[str] = ()
+    ) -> int:
+        """The offset below which no record of a topic waits for a call.
+
+        `beside`: the steps whose calls do not count.
+        """
+        offset = min(committed_offset, self.settled.get(topic, committed_offset))
+        if offset == committed_offset or not beside:
+            return offset
+        waiting = [step for step, calls in self.calls.items() if calls.has_records]
+        offsets = (
+            self.settled_by_step.get(step, {}).get(topic, offset)
+            for step in waiting
+            if step not in beside
+        )
+        return min([committed_offset, *offsets]) if waiting else offset
 
     @property
     def destinations(self) -> set[str]:

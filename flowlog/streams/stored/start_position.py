@@ -98,6 +98,11 @@ def start_position(
             for topic, position in positions.items()
             if topic in position.settled
         },
+        settled_by_step={
+            step: position.settled_by_step[step]
+            for topic, position in positions.items()
+            for step in position.calls_of([topic]).keys() & position.settled_by_step.keys()
+        },
         resync=min(
             (position.resync for position in oldest_first if position.resync.number),
             default=NO_RESYNC,

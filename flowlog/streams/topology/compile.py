@@ -1,6 +1,6 @@
 """Compiles the user's steps into a topology. `PASSES` is the whole compiler, in the order of the work.
 
-Once a worker knows its cluster, it applies `with_stored_views`, and then two more passes:
+Once a worker knows its cluster, it applies `with_stored_views` and `without_outboxes`, and then two passes:
 `passes.input_routers.with_placement` and `passes.patterns.with_matches`.
 """
 
@@ -26,6 +26,7 @@ from .passes import (
     internal_topics,
     lookups,
     loops,
+    outboxes,
     patterns,
     regrouped_windows,
     repartitions,
@@ -57,11 +58,13 @@ _GRAPH_PASSES: Final[tuple[Pass, ...]] = (
     external_topics.find_combined_topics,
     external_topics.check_partitioners,
     patterns.check_patterns,
+    repartitions.warn_of_unused_repartitions,
 )
 _TASK_PASSES: Final[tuple[Pass, ...]] = (
     # Tasks
     repartitions.add_repartitions,
     gathering.gather_views,
+    outboxes.add_outboxes,
     cutting.group_sources,
     cutting.check_aggregates_alone,
     sub_topologies.generate_code,
@@ -117,7 +120,20 @@ def with_stored_views(topology: Topology, stored: Mapping[str, bool]) -> Topolog
     fits = all(topology.view_plans[view].is_gathered == stored[view] for view in stored)
     if stored == topology.stored_views or (fits and not topology.stored_views):
         return topology
-    topology = replace(topology, stored_views=stored)
+    return _cut_again(replace(topology, stored_views=stored))
+
+
+def without_outboxes(topology: Topology, unused: frozenset[str]) -> Topology:
+    """The topology whose async steps stay in their aggregates' tasks, instead of reading these topics.
+
+    The given topology must have no placement and no matches.
+    """
+    if unused == topology.unused_outboxes:
+        return topology
+    return _cut_again(replace(topology, unused_outboxes=unused))
+
+
+def _cut_again(topology: Topology) -> Topology:
     compilation = Compilation(topology.roots, in_order(topology.roots), (), topology)
     for run_pass in _TASK_PASSES:
         run_pass(compilation)

@@ -25,6 +25,9 @@ class Placement(msgspec.Struct, frozen=True, omit_defaults=True):
     partitions: int = 0
     direct: tuple[str, ...] = ()
     by_crc32: tuple[str, ...] = ()
+    keeps_delays: bool = False
+    """Whether a task's steps keep their delays behind a router. In the placements of 0.5.0 and before, they
+    also wait for the steps before the task's repartition topics, and their state depends on that."""
 
 
 def earlier_partitions(partition: int, partition_count: int) -> list[int]:

@@ -307,6 +307,8 @@ class Topology:
     roots: the steps that read the app's topics, in the order of their declaration.
     view_plans: of the views that have hops. They are those of new views until `with_stored_views`.
     stored_views: what that function was given, if it had to change a plan.
+    outboxes: the topics through which async steps can get events, each with the name of its aggregate.
+    unused_outboxes: those that this cluster does not have in use; none until `without_outboxes`.
     accepted_missing, accepted_grown: the app's `accept_missing_input` and `accept_grown_input`.
     unimported: the modules with further steps that the command line has found in the app's project.
     """
@@ -332,6 +334,8 @@ class Topology:
     roots: tuple[SourceNode | TableSourceNode, ...] = ()
     view_plans: Mapping[str, ViewPlan] = field(default_factory=dict)
     stored_views: Mapping[str, bool] = field(default_factory=dict)
+    outboxes: Mapping[str, str] = field(default_factory=dict)
+    unused_outboxes: frozenset[str] = frozenset()
     accepted_missing: frozenset[str] = frozenset()
     accepted_grown: frozenset[str] = frozenset()
     unimported: tuple[UnimportedSteps, ...] = ()
@@ -404,12 +408,13 @@ class Topology:
                 for connector in self.connectors
                 if connector.kind == "sink" and connector.owns_topic
             ),
-            *(
-                name
-                for aggregate in self.aggregate_topics()
-                for name in (aggregate.events, aggregate.outcomes)
-            ),
+            *self.echo_topics(),
         }
+
+    def echo_topics(self) -> set[str]:
+        """The topics that its aggregates write and read again: their events and outcomes."""
+        aggregates = self.aggregate_topics()
+        return {name for aggregate in aggregates for name in (aggregate.events, aggregate.outcomes)}
 
     def irreplaceable_topics(self) -> set[str]:
         """The topics of its aggregates' events and secrets."""
@@ -515,13 +520,14 @@ class Topology:
         return tasks + [NO_TASK] * (2 - len(tasks))  # None of them may act as the only writer.
 
     def needs_marks(self, sub_topology: SubTopology, partition_counts: Mapping[str, int]) -> bool:
-        """Whether its stream time must follow marks, because records may arrive reordered."""
+        """Whether its stream time must follow marks, because records may arrive reordered, or filtered for an outbox."""
         for topic in (
             source.topic.name for source in sub_topology.sources if source.is_repartition
         ):
             writer, *others = self.writers_of(topic)
             if (
                 others
+                or topic in self.outboxes
                 or writer.pattern is not None
                 or sum(source.moves_time for source in sub_topology.sources) > 1
                 or sum(source.moves_time for source in writer.sources) > 1
@@ -541,10 +547,12 @@ class Topology:
 
         They are also sorted for a step that `needs_order`, and upstream of another sorted topic,
         which keeps each writer's order. Never in a loop: tasks that read their own output would
-        wait for themselves. Nor the gather topic, whose parcels must stay whole.
+        wait for themselves. Nor the gather topic, whose parcels must stay whole. Nor an outbox, each
+        partition of which has the records of one writer.
         """
         reader = self.sub_topology_of(repartition_topic)
-        if reader.channels or self.is_in_loop(repartition_topic):
+        is_outbox = repartition_topic in self.outboxes
+        if reader.channels or is_outbox or self.is_in_loop(repartition_topic):
             return False
         return (
             len(reader.sources) > 1

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from flowlog.base.logs import shortened
-from flowlog.streams.operators.event_sourcing.command_records import COMMAND_OFFSET, ORIGIN
+from flowlog.streams.operators.event_sourcing import command_records
 from flowlog.streams.queries.query import Query
 from flowlog.streams.records import Windowed
 from flowlog.streams.serdes.serde import STR, Serde
@@ -27,6 +27,13 @@ from flowlog.testing.workers import WorkerSimulation
 
 SHOWN_RECORDS: Final = 3
 SHOWN_CHARACTERS: Final = 300
+_VARYING_HEADERS: Final = (
+    command_records.COMMAND_OFFSET,
+    command_records.ORIGIN,
+    command_records.EVENT_ID,
+    command_records.CAUSATION_ID,
+    command_records.CORRELATION_ID,
+)
 _FAILED_STEP: Final = f"{PREFIX}step"
 
 
@@ -164,9 +171,10 @@ def _value_of(message: Message, serde: Serde[Any]) -> Value:
     A dead letter's time, offset and stack trace say when it failed; only its step counts.
 
     A command's offset depends on the transaction markers before it, and its origin on the clock.
+    The ids of events and chains are hashes of such offsets and times.
     """
     headers = tuple(
-        header for header in message.headers() or () if header[0] not in (COMMAND_OFFSET, ORIGIN)
+        header for header in message.headers() or () if header[0] not in _VARYING_HEADERS
     )
     kept = tuple(
         header

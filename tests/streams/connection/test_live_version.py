@@ -440,3 +440,13 @@ def test_caught_up_says_why_other_code_cannot_wait(deployment, monkeypatch):
     monkeypatch.setattr(live_catch_up, "PATH", "/v1/not-in-earlier-releases")
     with refused("APP_NOT_REBUILT", "0.5.0", live=1):
         new.client.caught_up()
+
+
+def test_a_write_is_waited_for_with_the_code_of_either_version_and_across_a_switch(deployment):
+    old, new = deployment.old, deployment.new
+    before = new.client.send(new.orders, Order("cy", 7), key="7")
+    assert new.client.get(new.spent, "cy", after=before, wait=WAIT) == SpentAndCounted(7)
+    deployment.change_to(2)
+    assert old.client.get(old.spent, "cy", after=before, wait=WAIT) == Spent(70)
+    later = old.client.send(old.orders, Order("cy", 1), key="1")
+    assert old.client.get(old.spent, "cy", after=later, wait=WAIT) == Spent(80)

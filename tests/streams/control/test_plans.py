@@ -797,6 +797,7 @@ def test_a_rebuild_names_the_calls_that_it_repeats_and_the_letters_that_stay():
     live = admin.inventory(admin.run(make(lambda x: x > 0)))
     plan = plan_change(make(lambda x: x > 1).topology(), live, InputFacts({}, {}, {}), [letter()])
     assert reasons(plan)["notify"] == "makes its calls again"
+    assert plan.repeated_calls.startswith("the rebuild repeats the calls of notify for old records")
     assert plan.costs[1:] == [
         "notify makes its calls again",
         "1 open dead letter: a replay needs their steps' names unchanged",

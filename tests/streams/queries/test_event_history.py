@@ -47,7 +47,7 @@ def written(keys):
     one = diary()
     with one.app.test() as t:
         for number, key in enumerate(keys):
-            t.execute(one.notes, key, Say(str(number)), id=f"id-{number}")
+            t.execute(one.notes, key, Say(str(number)), id=f"id-{number}", metadata={"user": "é"})
             t.advance("1s")
         yield one, t
 
@@ -145,15 +145,25 @@ def test_http_and_the_command_line_give_the_same_history(capsys):
             address = server.start()
             out, err = run("history", "notes", "a/é", "--after", "1", "--limit", "1")
             event = {"type": "Said", "text": "2"}
+            [second] = t.history(one.notes, "a/é", after=1, limit=1)
             assert json.loads(out) == {
                 "version": 2,
                 "timestamp": times[1],
                 "id": "id-2",
+                "metadata": {"user": "é"},
+                "event_id": second.event_id,
+                "causation_id": None,
+                "correlation_id": second.event_id,
                 "value": event,
             }
             assert "--after 2" in err
             header, *lines = run("history", "notes", "a/é", "-o", "csv").out.splitlines()
             assert ({"version", "id", "text"} <= set(header.split(",")), len(lines)) == (True, 3)
+            assert header.endswith(",_metadata,_event_id,_causation_id,_correlation_id")
+            assert lines[1].endswith(f'é""}}",{second.event_id},,{second.event_id}')
+            for output in "table", "wide":
+                out = run("history", "notes", "a/é", "-o", output).out
+                assert ('"user"' in out, second.event_id in out) == (True, output == "wide")
             for option in ("--version", "2"), ("--at", str(times[2] - 1)):
                 out, err = run("get", "notes", "a/é", *option)
                 assert (json.loads(out)["value"], err) == ({"version": 2, "state": "02"}, "")

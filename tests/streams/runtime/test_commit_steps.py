@@ -10,6 +10,7 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.control.watches.app_topics import TRIM_S
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.losses import noted_losses
+from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import (
     OFFSET_UNKNOWN,
     CommitRefusedError,
@@ -21,7 +22,7 @@ from flowlog.streams.runtime.commit_check import CommitsLostError
 from flowlog.streams.runtime.watchdog import BatchEndedError
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.topology import TaskId
-from tests.streams.runtime.small_apps import FIRST, SECOND, counting, rekeying
+from tests.streams.runtime.small_apps import FIRST, SECOND, counting, rekeying, summing
 from tests.streams.runtime.stepped_worker import refusal
 from tests.streams.runtime.test_async_steps import Bench, after_state, after_table
 from tests.streams.spying import spy
@@ -60,6 +61,57 @@ def test_the_partitions_are_counted_once_and_only_after_new_input(start, process
     check = spy(run.session.links.topics, "check_before_commit")
     assert run.session.committer.commit() is True
     assert (check.call_count, run.commit_count()) == (count, 1)
+
+
+def start_aggregate(start, app):
+    """A worker with the first of the aggregate's two tasks, and the aggregate's topics."""
+    [topics] = app.topology().aggregate_topics()
+    run = start(app, *((topic, 0) for topic in topics))
+    run.step(after_s=1)
+    run.commit_count()
+    return run, topics
+
+
+def command_for(partition_by_count):
+    """A command whose key has these partitions at these counts."""
+    keys = (b"%d" % number for number in range(100))
+    wanted = partition_by_count.items()
+    key = next(key for key in keys if all(partition_of(key, count) == at for count, at in wanted))
+    return key, b'{"type":"Add","amount":1}', 5, None, None
+
+
+def test_an_aggregate_does_not_count_partitions_for_its_own_keys(start):
+    run, topics = start_aggregate(start, summing()[0])
+    check = spy(run.session.links.topics, "check_before_commit")
+    run.write((topics.commands, 0), row=command_for({2: 0}))
+    run.step()
+    run.step(after_s=1)
+    assert run.committed[topics.commands, 0] == 1
+    assert run.committed[topics.events, 0] > 0
+    assert check.call_count == 0
+
+
+def test_events_and_outcomes_stay_with_their_state_when_the_topics_have_grown(start):
+    run, topics = start_aggregate(start, summing()[0])
+    for topic in topics:
+        run.session.links.admin.add_partitions(topic, 4)
+    run.write((topics.commands, 0), row=command_for({2: 0, 4: 2}))
+    run.step()
+    for topic in topics.events, topics.outcomes:
+        assert [message.partition() for message in run.cluster.read(topic)] == [0]
+
+
+@pytest.mark.parametrize("reason", ["a forwarded command", "a table of the commands"])
+def test_an_aggregate_commits_nothing_that_depends_on_a_grown_topic(start, reason):
+    app, sums = summing()
+    if has_table := reason == "a table of the commands":
+        sums.commands.count(name="asked")
+    run, topics = start_aggregate(start, app)
+    run.session.links.admin.add_partitions(topics.commands, 3)
+    run.write((topics.commands, 0), row=command_for({2: 0 if has_table else 1, 3: 0}))
+    with pytest.raises(TopologyError, match="partition count"):
+        run.step(after_s=0.2)
+    assert run.commit_count() == 0
 
 
 def test_a_worker_without_changes_neither_checks_nor_commits(start):

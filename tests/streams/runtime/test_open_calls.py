@@ -370,3 +370,45 @@ def test_a_slow_cron_skips_the_ticks_that_its_call_takes(monkeypatch):
     for _ in range(200):
         bench.step(after_s=2)
     assert bench.called == [300, 300]
+
+
+def test_each_step_keeps_its_own_settled_offset_across_a_crash(monkeypatch):
+    def two_calls(bench, app, source):
+        for name, seconds in ("early", 50), ("late", 40):
+            own = source.filter(
+                lambda value, seconds=seconds: value == seconds, name=f"only-{name}"
+            )
+            app.stream(own, name=name, to=bench.out, independent=True)(bench.call)
+
+    bench = Bench(monkeypatch, two_calls)
+    for seconds in 50, 0, 40, 0:
+        bench.send(seconds)
+        bench.run(1)
+
+    def offsets():
+        position, committed = bench.position(IN), bench.committed[IN]
+        besides = (), ["late"], ["early"], ["early", "late"]
+        return [position.settled_offset("in", committed, beside) for beside in besides]
+
+    assert offsets() == [0, 0, 2, 4]
+    crash(bench)
+    bench.send(0)
+    bench.run(2)
+    assert offsets() == [0, 0, 2, 5]
+
+
+@pytest.mark.parametrize("slow", ["early", "late"])
+def test_the_older_of_two_calls_holds_the_time_of_a_topic_that_both_lead_to(monkeypatch, slow):
+    def two_calls_before_views(bench, app, source):
+        for name in "early", "late":
+            seconds = 50 if name == slow else 40
+            own = source.filter(lambda value, n=seconds: value == n, name=f"only-{name}")
+            app.stream(own, name=f"call-{name}", independent=True)(bench.call).to_table(name=name)
+            app.view(f"{name}_counts", f"select value, count(*) as n from {name} group by value")
+
+    bench = Bench(monkeypatch, two_calls_before_views)
+    for seconds, time_ms in (50, 1_000), (40, 9_000):
+        bench.write(IN, row=(b"k", b"%d" % seconds, time_ms, None, None))
+        bench.run(1)
+    holds = [task.calls.mark_holds() for task in bench.session.tasks.running.values()]
+    assert [hold.timestamp_ms for by_topic in holds for hold in by_topic.values()] == [1_000]

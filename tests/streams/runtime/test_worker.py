@@ -209,4 +209,4 @@ def test_state_options_override_the_environment(monkeypatch, options, variable, 
     monkeypatch.setattr(module, "StateMemory", str)
     monkeypatch.setattr(module, "StoreFolders", opener := Mock())
     module.Worker(counting(), bootstrap="a:1", **options)
-    opener.assert_called_once_with(Path(folder, "app"), memory, ANY)
+    opener.assert_called_once_with(Path(folder, "app"), memory, ANY, deletes_former_guests=True)

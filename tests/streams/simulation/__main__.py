@@ -12,6 +12,8 @@ With --lagging the producers lag, pause and load files too, and a model says whi
 A third of those seeds have useless records, rare topics, outages and slow calls; see `silences`.
 
 With --cuts the cluster has a network, with black holes, one-way cuts and hosts that vanish; see `cuts`.
+
+With --orders an event-sourced shop charges its customers through outages, erasures and rebuilds; see `orders`.
 """
 
 import argparse
@@ -22,7 +24,7 @@ from multiprocessing import Pool
 from flowlog.streams.operators import blocks
 from flowlog.streams.runtime.steps import batch_ways
 from tests.streams.accepted_apps import accepted_app
-from tests.streams.simulation import calls, cuts, lagging
+from tests.streams.simulation import calls, cuts, lagging, orders
 from tests.streams.simulation.aggregating import AggregatingApp
 from tests.streams.simulation.planted import BUGS
 from tests.streams.simulation.runs import problem, run
@@ -60,12 +62,14 @@ if __name__ == "__main__":
     parser.add_argument("--lagging", action="store_true", help="producers that are out of step")
     parser.add_argument("--calls", action="store_true", help="slow calls at random places")
     parser.add_argument("--cuts", action="store_true", help="a network that fails in silence")
+    parser.add_argument("--orders", action="store_true", help="the story of an event-sourced shop")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     options = parser.parse_args()
     chosen = partial(run, make_app=AggregatingApp if options.declared else accepted_app)
     chosen = lagging.run if options.lagging else chosen
     chosen = calls.run if options.calls else chosen
     chosen = cuts.run if options.cuts else chosen
+    chosen = orders.run if options.orders else chosen
     if options.refresh:
         print(best_seed(options.refresh, options.seeds))
         sys.exit()

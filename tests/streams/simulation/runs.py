@@ -99,6 +99,11 @@ def repartition(simulation, app):
     simulation.run_for(pick.choice((0.1, 0.3, 0.6, 3)))
     simulation.stop_workers()
     simulation.run_for(6)
+    if any(position.settled for position in admin.positions(topology.app).values()):
+        simulation.start_workers(1)  # As the refusal of the repartitioning would advise.
+        simulation.settle()
+        simulation.stop_workers()
+        simulation.run_for(6)
     counts = admin.partition_counts()
     count = 2 * lcm(*(counts[name] for name in topology.source_topics()))
     for topic in topology.stream_topics() if pick.random() < 0.5 else ():

@@ -1,6 +1,7 @@
 """Slow calls beside faults, and beside the commands that change an app."""
 
 import asyncio
+from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
@@ -201,3 +202,37 @@ def test_a_reset_is_refused_until_no_event_waits_for_its_call(paying):
     paying.settle()
     kill_all(paying)
     paying.finish(paying.command(reset(refunds())))
+
+
+@pytest.mark.parametrize("part_count", [1, 2])
+def test_a_slow_chat_holds_only_its_own_replies_before_a_step_that_reads_ids(part_count):
+    app, ids = fl.App("chats", partitions=1, wait="1s"), []
+    messages = app.topic("messages", key=str, value=int)
+
+    @app.stream(messages)
+    def parts(message: int) -> Iterator[int]:
+        yield from range(part_count)
+
+    @app.stream(parts if part_count > 1 else messages)
+    async def chat(part: int, count: fl.State[int]) -> int:
+        await asyncio.sleep(0)
+        return part
+
+    @app.stream(chat, to="replies")
+    def send(reply: int, ctx: fl.Ctx) -> int:
+        ids.append(ctx.id)
+        return reply
+
+    with closing(WorkerSimulation(app, 0, faults=Faults(slows_workers=False))) as simulation:
+        simulation.start_workers(1)
+        durations_s = iter([20.0])
+        simulation._slots[0].worker.machine.call_s = lambda: next(durations_s, 0.1)
+        simulation.wait_for_group()
+        for user in USERS:
+            simulation.write(
+                "messages", (user, b"0", simulation.cluster.clock.now_ms(), None, None)
+            )
+        simulation.run_for(2)
+        assert {reply.key() for reply in simulation.cluster.read("replies")} == {b"bob", b"cy"}
+        simulation.settle()
+    assert len(set(ids)) == len(ids) == len(USERS) * part_count

@@ -21,6 +21,7 @@ from tests.streams.simulation.till import Till
 from tests.streams.spending import Cents, Euros, spending, to_cents
 
 pytestmark = pytest.mark.thorough
+Paid = make_dataclass("Paid", [])
 
 
 def run(simulation, command):
@@ -158,6 +159,53 @@ def test_a_rebuild_refuses_events_that_it_would_misread():
         till.sell(1)
         with refused("EVENT_TYPE_CHANGED", "fee1 was replaced by"):
             till.switch(2)
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_the_metadata_of_events_outlasts_rebuilds_and_a_repartitioning_but_no_erasure(seed):
+    def more(app, _):
+        accounts = app.aggregate("accounts", state=int, erasable=True)
+
+        @app.stream(app.topic("payments", value=int))
+        def charge(cents: int, ctx: fl.Ctx) -> None:
+            metadata = {"tip": str(cents)}
+            ctx.execute(accounts, ctx.key, Paid(), id=str(cents), metadata=metadata)
+
+        @accounts.command
+        def pay(tips: int, command: Paid) -> Paid:
+            return command
+
+        @accounts.event
+        def paid(tips: int, event: Paid, ctx: fl.Ctx) -> int:
+            return tips + int(ctx.metadata["tip"])
+
+        @app.table(accounts.events_of(Paid))
+        def tips(total: int, event: Paid, ctx: fl.Ctx) -> int:
+            return total + app.version * int(ctx.metadata["tip"])
+
+        tips.to("tips")
+        accounts.states.to("states")
+
+    def pay(**payments):
+        for key, cents in payments.items():
+            simulation.write("payments", (key.encode(), b"%d" % cents, 1_000, None, None))
+        simulation.settle(0.5)
+
+    with Till(seed, more=more) as till:
+        simulation = till.simulation
+        till.sell(1)
+        pay(ada=1, bob=2)
+        till.switch(2)
+        assert till.rows("tips") == {b"ada": 2, b"bob": 4}
+        run(simulation, commands.forget(till.version(2), "ada"))
+        simulation.stop_workers()
+        simulation.run_for(10)
+        run(simulation, commands.repartition(till.version(2), 2))
+        simulation.start_workers(2)
+        pay(ada=10, bob=20)
+        till.switch(3)
+        assert till.rows("tips") == {b"ada": 30, b"bob": 66}
+        assert till.rows("states") == {b"ada": 10, b"bob": 22}
 
 
 def test_a_sink_with_the_old_code_stops_at_a_migrated_row(monkeypatch):

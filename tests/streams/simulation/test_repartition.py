@@ -248,6 +248,24 @@ def test_the_advice_works_after_a_growth_that_is_no_multiple(make):
         story.check(4)
 
 
+@pytest.mark.parametrize("seed", seeds(1, 8))
+@pytest.mark.parametrize("count", [3, 4])
+def test_an_aggregate_whose_topics_grow_while_it_runs_stops_and_loses_nothing(count, seed):
+    with started(ledger(), seed) as story:
+        story.grow(count)
+        story.send(2)
+        story.send(count)
+        with pytest.raises(FlowlogError) as caught:
+            story.simulation.run_for(10)
+        assert caught.value.code == "PARTITIONS_CHANGED"
+        story.close()
+        story.repartition(4)
+        story.check(4)
+        story.stop()
+        story.run(commands.reset(story.app))
+        story.check(4)
+
+
 @pytest.mark.thorough
 def test_events_that_were_found_in_the_wrong_partition_are_recovered_as_advised():
     with started(ledger()) as story:

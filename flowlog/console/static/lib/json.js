@@ -59,12 +59,13 @@ export function layOut(text, { indented }) {
   return pieces;
 }
 
-/** Parse a worker's answer. Each `value` of a row stays JSON text. */
-export function parseRows(text) {
+/** Parse a worker's answer. Each `value` of a row, or each field with one of these names, stays JSON text. */
+export function parseRows(text, names = ["value"]) {
+  const kept = new Set(names.map((name) => `"${name}"`));
   const tokens = tokensOf(text);
   const parts = [];
   for (let index = 0; index < tokens.length;) {
-    if (tokens[index - 2] !== '"value"' || tokens[index - 1] !== ":") {
+    if (!kept.has(tokens[index - 2]) || tokens[index - 1] !== ":") {
       parts.push(tokens[index++]);
       continue;
     }

@@ -10,12 +10,27 @@ import { parseRows } from "../lib/json.js";
 import { setQuery } from "../lib/router.js";
 import { html } from "../lib/ui.js";
 
+const IDS = { event_id: "Event id", causation_id: "Causation id", correlation_id: "Correlation id" };
+
+const parseEvents = (text) => parseRows(text, ["value", "metadata"]);
+const hasMetadata = (row) => row.metadata != null && row.metadata !== "{}";
+
 const COLUMNS = [
   { title: "Version", number: true, cell: (row) => row.version },
   { title: "Event", grow: true, cell: (row) => html`<${Preview} field=${{ text: row.value }} />` },
+  {
+    title: "Metadata",
+    optional: true,
+    cell: (row) => hasMetadata(row) && html`<${Preview} field=${{ text: row.metadata }} />`,
+  },
   { title: "Command id", optional: true, cell: (row) => row.id },
   { title: "Timestamp", number: true, optional: true, cell: (row) => format.time(row.timestamp) },
 ];
+
+function Ids({ of }) {
+  const lines = Object.entries(IDS).flatMap(([name, title]) => (of[name] ? `${title.padEnd(16)}${of[name]}` : []));
+  return lines.length > 0 && html`<div class="value"><header><h3>Ids</h3></header><pre>${lines.join("\n")}</pre></div>`;
+}
 
 function State({ title, asked }) {
   const state = useApi("table/state", asked, { parse: parseRows, everyMs: 0 });
@@ -26,9 +41,11 @@ function State({ title, asked }) {
 export function History({ source, query }) {
   const asked = { ...source, key: query.key };
   const after = query.after_key === query.key ? query.after : null;
-  const events = useApi(query.key ? "table/events" : null, { ...asked, after }, { parse: parseRows, everyMs: 5000 });
+  const events = useApi(query.key ? "table/events" : null, { ...asked, after }, { parse: parseEvents, everyMs: 5000 });
   const turnTo = (next) => setQuery({ after: next, after_key: query.key });
   const detail = (row) => html`<${Value} title="Event" field=${{ text: row.value }} />
+    ${hasMetadata(row) && html`<${Value} title="Metadata" field=${{ text: row.metadata }} />`}
+    <${Ids} of=${row} />
     <${State} title="State after this event" asked=${{ ...asked, version: row.version }} />`;
   const show = (answer) => html`<${Table} columns=${COLUMNS} rows=${answer.entries} rowKey=${(row) => row.version}
       detail=${detail} empty=${html`<${Empty} icon="search" title="This key has no events" />`} />

@@ -142,6 +142,7 @@ def _positions(
     timeless_topics = {
         source.topic.name for source in sub_topology.sources if not source.moves_time
     }
+    outboxes = [written.topic.name for written in sub_topology.writes if written.node.is_outbox]
     positions = {}
     for number in {part.number for part in ends if part.topic in changelogs}:
         known = {
@@ -162,6 +163,7 @@ def _positions(
                     stores=tuple(
                         node.name for changelog, node in changelogs.items() if changelog in ids
                     ),
+                    sent=dict.fromkeys(outboxes, -1),
                     offset=max(offsets),
                     topic_id=ids[topic],
                 )

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterator, Mapping
 from math import inf
 from typing import Final
 
+from flowlog.base.text_values import listed
 from flowlog.client.bounded import read_records, stable_ranges
 from flowlog.client.offsets import (
     OffsetRange,
@@ -23,6 +24,9 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import offsets_moved, rebuild_command
+from flowlog.streams.stored.open_calls import stranded
+from flowlog.streams.topology.analysis.event_readers import moved_readers
+from flowlog.streams.topology.graph.names import is_outbox_topic
 from flowlog.streams.topology.graph.nodes import StoreNode, source_topics
 from flowlog.streams.topology.identity.definition import output_topics
 from flowlog.streams.topology.topology import DELETES_KEPT_MS, SubTopology, Topology
@@ -137,7 +141,9 @@ def stranded_records(
 ) -> Iterator[StateError]:
     """Errors for repartition topics that no step reads any more, with input for a remaining table.
 
-    Without a table to go by, a new repartition topic indicates that the step was renamed.
+    Without a table to go by, a new repartition topic indicates that the step was renamed. The events in
+    an outbox always count, because nothing else would make their calls. Nor may a step leave or join
+    its branch while they wait.
     """
     app = topology.app
     tables = {node.name for _, node in topology.stores()}
@@ -145,13 +151,14 @@ def stranded_records(
         kind_of(app, topic.name) == "repartition" and topic.name not in inventory.partition_counts
         for topic in topology.internal_topics
     )
-    stranded = {
+    abandoned = {
         topic
         for (topic, _), position in inventory.positions.items()
-        if topic in inventory.unused_topics
-        and (tables.intersection(position.stores) if position.stores else has_new)
+        if topic in inventory.unused_topics and topic not in topology.outboxes
+        if is_outbox_topic(topic)
+        or (tables.intersection(position.stores) if position.stores else has_new)
     }
-    for topic in sorted(stranded):
+    for topic in sorted(abandoned):
         if _has_unread_records(admin, app, topic):
             yield StateError(
                 f"no step reads {topic} any more, but it has unprocessed records",
@@ -159,6 +166,13 @@ def stranded_records(
                 hint="keep the step's old name, or run the old code until its lag is 0; to discard"
                 " the records, delete the topic",
                 try_command=f"flowlog topics delete {topic}",
+            )
+    readers = (position.event_readers for position in inventory.positions.values())
+    for topic, steps in sorted(moved_readers(topology, readers).items()):
+        if topic in topology.outboxes and _has_unread_records(admin, app, topic):
+            yield stranded(
+                f"events wait in {topic}, and this code moves {listed(sorted(steps))} into or out of"
+                " its branch, which would repeat or lose them"
             )
 
 

@@ -8,19 +8,21 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
-from typing import Final
+from contextlib import closing
+from typing import Any, Final
 
 from msgspec.structs import replace
 
-from flowlog.client.bounded import BoundedReader, stable_ranges
+from flowlog.client.bounded import BoundedReader, skip_deleted, stable_ranges
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.client.offsets import Partition
+from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.control.creating import create
 from flowlog.streams.control.segment_sizes import fit_segment_sizes
 from flowlog.streams.errors import StateError
 from flowlog.streams.formats import CALLS_FORMAT
+from flowlog.streams.operators.event_sourcing.command_records import is_event, is_replayed
 from flowlog.streams.ports import Admin, TopicPart
-from flowlog.streams.stored.open_calls import decode_call, stranded
+from flowlog.streams.stored.open_calls import StoredRecord, decode_call, stranded
 from flowlog.streams.stored.positions import OpenCalls, TaskPosition
 from flowlog.streams.topology.graph.names import calls_topic
 from flowlog.streams.topology.graph.walks import steps_from
@@ -57,11 +59,15 @@ def with_waiting_records(
 ) -> dict[Partition, TaskPosition]:
     """Complete positions that were recovered from changelogs with the records that the topic still has."""
     completed = dict(positions)
-    for prefix, holds_ms in _waiting_records(admin, topology.app).items():
-        step, topic, partition, commit_number = prefix.decode().split("/")
-        if not holds_ms or Partition(topic, int(partition)) not in positions:
+    for prefix, records in waiting_records(admin, topology.app).items():
+        step, key_topic, partition, commit_number = prefix.decode().split("/")
+        topic = _input_of(topology, step, key_topic)
+        if not records or Partition(topic, int(partition)) not in positions:
             continue
-        calls = OpenCalls(topic, int(commit_number), 0, len(holds_ms), True, min(holds_ms.values()))
+        time_ms = min(record.hold_ms for record in records.values())
+        calls = OpenCalls(
+            topic, int(commit_number), 0, len(records), True, time_ms, key_topic=key_topic
+        )
         topics = topology.sub_topology_of(topic).topics
         for part in positions.keys() & {Partition(name, int(partition)) for name in topics}:
             completed[part] = replace(
@@ -73,17 +79,36 @@ def with_waiting_records(
     return completed
 
 
-def _waiting_records(admin: Admin, app: str) -> dict[bytes, dict[bytes, int]]:
-    """By prefix and number, the stream time that each stored record holds."""
-    holds_ms: dict[bytes, dict[bytes, int]] = defaultdict(dict)
+def _input_of(topology: Topology, step: str, topic: str) -> str:
+    """The outbox that a step has moved behind since its records came from this topic; else that topic."""
+    for outbox in topology.outboxes.keys() - topology.unused_outboxes:
+        is_behind = any(
+            stage.node.name == step for stage in topology.sub_topology_of(outbox).stages
+        )
+        if is_behind and topic in topology.aggregates()[topology.outboxes[outbox]].model.topics:
+            return outbox
+    return topic
+
+
+def waiting_records(admin: Admin, app: str) -> dict[bytes, dict[bytes, StoredRecord]]:
+    """The stored records, by the prefix and the number in their rows' keys."""
+    records: dict[bytes, dict[bytes, StoredRecord]] = defaultdict(dict)
     part = Partition(calls_topic(app), 0)
     if part.topic in admin.partition_counts():
         for message in BoundedReader(admin, stable_ranges(admin, [part])):
             prefix, _, number = message.key().rpartition(b"/")
-            holds_ms[prefix].pop(number, None)
+            records[prefix].pop(number, None)
             if message.value() and (record := decode_call(message.value()).record):
-                holds_ms[prefix][number] = record.hold_ms
-    return holds_ms
+                records[prefix][number] = record
+    return records
+
+
+def unread_events(admin: Admin, part: Partition, offset: int) -> Iterator[Any]:
+    """The messages of a repartition topic, from an offset on, that come from events which are not replayed."""
+    held = stable_ranges(admin, [part])[part]
+    unread = OffsetRange(min(max(offset, held.start), held.end), held.end)
+    with closing(BoundedReader(admin, {part: unread}, on_deleted=skip_deleted)) as reader:
+        yield from (message for message in reader if is_event(message) and not is_replayed(message))
 
 
 def stranded_records(

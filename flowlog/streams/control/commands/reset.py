@@ -20,6 +20,7 @@ from flowlog.client.groups import GroupMember
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.reading.positions import Anchor, Position
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.checks.open_calls import unread_events
 from flowlog.streams.control.checks.state_changes import event_problems
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.logs.connector_log import note_repeated_results
@@ -44,13 +45,13 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.state.rocks_folders import delete_stores
 from flowlog.streams.stored.dead_letters import Letter
-from flowlog.streams.stored.open_calls import stranded
 from flowlog.streams.stored.positions import NOTHING_READ
 from flowlog.streams.topology.graph.names import (
     CRON_SUFFIX,
     ROUTED_SUFFIX,
     application_id,
     changelog_topic,
+    is_outbox_topic,
     name_and_version,
     reset_topic,
 )
@@ -77,6 +78,7 @@ class ResetFacts:
     definitions: its definition log, which the inventory has only with the code.
     has_compacted_streams: compaction may have removed records that a table has counted.
     erased_count: how many keys the app has forgotten.
+    uncalled: a repartition topic with events that an async step has yet to get; "" if there is none.
     """
 
     inventory: Inventory
@@ -93,6 +95,7 @@ class ResetFacts:
     definitions: Sequence[Definition] = ()
     has_compacted_streams: bool = False
     erased_count: int = 0
+    uncalled: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,7 +209,19 @@ def survey_reset(
             "compact" in admin.topic_settings(topic).get("cleanup.policy", "") for topic in streams
         ),
         len({request.key for request in ErasureLog(admin, app).read().requests}),
+        "" if members else next(_topics_with_uncalled_events(admin, inventory), ""),
     )
+
+
+def _topics_with_uncalled_events(admin: Admin, inventory: Inventory) -> Iterator[str]:
+    """An outbox whose task has never committed has them from its start."""
+    positions = inventory.positions
+    written = {topic for position in positions.values() for topic in position.sent}
+    topics = {topic for (topic, _), position in positions.items() if position.acts_on_new_events}
+    for part in admin.partitions(written & {*topics, *filter(is_outbox_topic, written)}):
+        position = positions.get((part.topic, part.number))
+        if next(unread_events(admin, part, position.offset if position else 0), None) is not None:
+            yield part.topic
 
 
 def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
@@ -226,7 +241,7 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
             raise problem
     sources = sorted({part.topic for part in facts.ranges})
     app = inventory.app
-    _refuse_lost_calls(inventory)
+    _refuse_lost_calls(inventory, facts.uncalled)
     _refuse_repeated_commands(inventory, own_topics)
     rewritten = sorted(_own_inputs(inventory, facts.attempts, topology).intersection(sources))
     if rewritten and own_topics is None and facts.begin.anchor is not Anchor.END:
@@ -364,12 +379,20 @@ def _refuse_other_version(app: str, live: Inventory | None) -> None:
         )
 
 
-def _refuse_lost_calls(inventory: Inventory) -> None:
-    """A step that leads to no state skips an aggregate's old events, so nothing would call it for them again."""
+def _refuse_lost_calls(inventory: Inventory, uncalled: str) -> None:
+    """After a reset, a step skips an aggregate's old events, or is told that it has had them before."""
+    problem = uncalled and f"events wait in {uncalled} for their calls or commands"
     for (topic, _), position in inventory.positions.items():
         for step, calls in position.calls_of([topic]).items():
             if calls.has_records and calls.has_events:
-                raise stranded(f"events wait for the calls of {step}, which a reset would not make")
+                problem = f"events wait for the calls of {step}"
+    if problem:
+        raise StateError(
+            f"{problem}, which a reset would leave out",
+            code="STEP_CHANGED",
+            hint="pause the callers, let a worker of the deployed code catch up, and stop it with"
+            " SIGTERM. To drop the events, let the step's function return at once for that run",
+        )
 
 
 def _refuse_repeated_commands(inventory: Inventory, own_topics: str | None) -> None:

@@ -18,7 +18,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .app_logs import VersionLog
 from .control_log import ControlLog
-from .stored_views import with_view_plans
+from .stored_views import with_stored_plans
 
 
 class PlacementEntry(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -65,5 +65,5 @@ class PlacementLog(ControlLog[PlacementEntry]):
 def as_placed(admin: Admin, topology: Topology) -> Topology:
     """The topology as it runs on this cluster. Raises as `with_placement`."""
     if not topology.placement.number:
-        topology = with_view_plans(admin, topology)
+        topology = with_stored_plans(admin, topology)
     return with_placement(topology, PlacementLog(admin, topology.app).read().placement)

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from functools import cached_property
 
-from flowlog.client.errors import NOT_ALLOWED, ClientError
+from flowlog.streams.control.creating import is_hidden
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.compile import with_stored_views
 from flowlog.streams.topology.graph.names import (
@@ -27,10 +27,12 @@ from flowlog.streams.topology.graph.names import (
 from flowlog.streams.topology.topology import Topology, ViewPlan
 
 from .app_logs import VersionLog
+from .stored_outboxes import with_stored_outboxes
 
 
-def with_view_plans(admin: Admin, topology: Topology) -> Topology:
-    """The topology whose views fit their state on this cluster. It must not have a placement yet."""
+def with_stored_plans(admin: Admin, topology: Topology) -> Topology:
+    """The topology whose views and outboxes fit this cluster. It must not have a placement yet."""
+    topology = with_stored_outboxes(admin, topology)
     if not topology.view_plans:
         return topology
     topics, (app, version) = admin.partition_counts(), name_and_version(topology.app)
@@ -49,7 +51,8 @@ def with_view_plans(admin: Admin, topology: Topology) -> Topology:
 
 
 def for_rebuild(admin: Admin, topology: Topology, live: str, kept: Collection[str]) -> Topology:
-    """Like `with_view_plans`, for a version that is about to be built with copies of these stores."""
+    """Like `with_stored_plans`, for a version that is about to be built with copies of these stores."""
+    topology = with_stored_outboxes(admin, topology)
     if not topology.view_plans:
         return topology
     topics = admin.partition_counts()
@@ -60,15 +63,7 @@ def for_rebuild(admin: Admin, topology: Topology, live: str, kept: Collection[st
 
 def is_gathering_forbidden(admin: Admin, app: str, topics: Collection[str]) -> bool:
     """Whether the ACLs hide the app's gather topic. `topics`: those that the cluster lists."""
-    if gather_topic(app) in topics:
-        return False
-    try:
-        admin.refuse_hidden([gather_topic(app)])
-    except ClientError as error:
-        if error.code != NOT_ALLOWED:
-            raise
-        return True
-    return False
+    return gather_topic(app) not in topics and is_hidden(admin, gather_topic(app))
 
 
 class _Version:

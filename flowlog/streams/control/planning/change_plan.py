@@ -38,10 +38,10 @@ from .rebuild_plan import (
     check_handover,
     checked_carrier,
     refuse,
-    repeated_calls,
     stores_to_keep,
     unfit_stores,
 )
+from .repeated_calls import calls_after_reset, calls_in_rebuild, calls_warning
 
 _OF_MOVES: Final = "OFFSETS_MOVED", "PARTITIONS_CHANGED", "STEP_RENAMED"
 """The refusals that follow when a view leaves the views' task. Its own refusal has the reason."""
@@ -72,6 +72,7 @@ class ChangePlan:
     hint, command: what to do next. The command is "" if the code has to change first.
     reads: by topic, how many records are processed again, at most.
     flawed_views: those that may show false rows once the code is deployed. They keep no worker from starting.
+    repeated_calls: the warning that steps would call other systems again; "" if none would.
     """
 
     parts: Sequence[PlannedPart]
@@ -82,6 +83,7 @@ class ChangePlan:
     reads: Mapping[str, int] = field(default_factory=dict)
     costs: Sequence[str] = ()
     flawed_views: Sequence[FlawedView] = ()
+    repeated_calls: str = ""
 
 
 def advised_findings(topology: Topology, inventory: Inventory) -> list[ChangeFinding]:
@@ -168,7 +170,14 @@ def plan_change(
         by_view(parts, ViewNames(topology, live.definition.stores)),
         _distinct(change_findings),
     )
-    return ChangePlan(parts, change_findings, can_start, hint, command, reads, costs, flawed)
+    calls = _calls_warning(topology, route)
+    return ChangePlan(parts, change_findings, can_start, hint, command, reads, costs, flawed, calls)
+
+
+def _calls_warning(topology: Topology, route: ChangeRoute) -> str:
+    if route.way == "rebuild":
+        return calls_warning(calls_in_rebuild(topology, route.kept), route.way)
+    return calls_warning(calls_after_reset(topology), route.way) if route.way == "reset" else ""
 
 
 def plan_return(topology: Topology, versions: Versions) -> ChangePlan:
@@ -413,7 +422,7 @@ def _other_costs(
 ) -> Iterator[str]:
     if route.way == "rebuild":
         yield from (
-            f"{name} makes its calls again" for name in repeated_calls(topology, route.kept)
+            f"{name} makes its calls again" for name in calls_in_rebuild(topology, route.kept)
         )
         yield from correction_gaps(topology, live, route.kept)
     elif route.way == "reset":

@@ -22,7 +22,7 @@ from flowlog.streams.topology.upkeep.backfill import is_backfilled
 from flowlog.streams.topology.upkeep.build_scope import steps_off
 
 from .corrections import plan_corrections
-from .rebuild_plan import repeated_calls
+from .repeated_calls import calls_in_rebuild
 
 Way = Literal["restart", "rebuild", "reset"]
 PartAction = Literal["keep", "migrate", "recompute", "fill", "correct", "remove"]
@@ -48,7 +48,7 @@ def planned_parts(
     reasons = {finding.subject: finding.message for finding in reversed(findings)}
     parts = list(_stores(topology, live, reasons, kept, way))
     actions = {part.name: part.action for part in parts}
-    repeated = repeated_calls(topology, kept) if way == "rebuild" else ()
+    repeated = calls_in_rebuild(topology, kept) if way == "rebuild" else ()
     off = steps_off(topology, kept)
     for node in all_steps(topology):
         if node.name in actions or not node.record_function:

@@ -53,6 +53,7 @@ from flowlog.streams.topology.upkeep.build_scope import kept_stores, steps_off
 from .carried_letters import LetterCarrier
 from .corrections import correction_gaps
 from .rebuild_input import InputFacts, history_topics, input_gaps, refuse_gaps, refuse_split_keys
+from .repeated_calls import calls_in_rebuild
 
 WALL_CLOCK_HINT: Final = (
     "rebuild only tables that do not depend on that step, with --table. Or keep the version,"
@@ -192,7 +193,7 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
         tuple(sorted(kept)),
         deferred,
         {topic: facts.input.records_to_read(topic) for topic in history_topics(topology, kept)},
-        repeated_calls(topology, kept),
+        calls_in_rebuild(topology, kept),
         missed,
         frozenset(
             change.detail
@@ -281,24 +282,6 @@ def _kept_in_rollback(topology: Topology, facts: RebuildFacts) -> frozenset[str]
             return kept
         reason = f"the state of {min(unfit)} cannot be copied back: {unfit[min(unfit)]}"
     raise StateError(reason, code="CANNOT_ROLL_BACK", hint=hint)
-
-
-def repeated_calls(topology: Topology, kept: Collection[str]) -> tuple[str, ...]:
-    """The steps that a rebuild runs again, and that call other systems."""
-    return calling_steps(topology, steps_off(topology, kept))
-
-
-def calling_steps(topology: Topology, off: Collection[object]) -> tuple[str, ...]:
-    """The steps that are async or use a resource, except those in `off`.
-
-    A plain function may call other systems too, but nothing shows that.
-    """
-    return tuple(
-        node.name
-        for node in all_steps(topology)
-        if node not in off
-        and (node.concurrency or any(function.resources for function in node.functions))
-    )
 
 
 def unfit_stores(topology: Topology, live: Inventory, kept: Collection[str]) -> dict[str, str]:

@@ -41,6 +41,7 @@ from flowlog.streams.topology.graph.names import (
     cron_topic,
     definition_topic,
     failure_topic,
+    is_outbox_topic,
     reset_topic,
 )
 from flowlog.streams.topology.identity.definition import (
@@ -186,7 +187,15 @@ class Inventory:
         return self.definition.is_same_topic(topic, self.topic_ids.get(topic, ""))
 
     def topics_of_commits(self, sources: Collection[str]) -> Iterator[str]:
-        """The internal topics that are named by the commits of the tasks that read these topics."""
+        """The internal topics that are named by the commits of the tasks that read these topics.
+
+        The tasks behind their outboxes count too, because new code may move those steps back.
+        """
+        own = (position for part, position in self.positions.items() if part[0] in sources)
+        sources = {
+            *sources,
+            *(name for commit in own for name in commit.sent if is_outbox_topic(name)),
+        }
         positions = [self.positions[part] for part in self.positions if part[0] in sources]
         return iter(sorted(_named(self.app, positions)))
 

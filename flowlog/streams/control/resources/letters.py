@@ -202,8 +202,9 @@ def refuse_unsent_commands(app: str, letters: Iterable[Letter], command: str) ->
     """
     if steps := steps_owing_commands(letters):
         raise StateError(
-            f"{', '.join(sorted(steps))} failed on events that may lead to commands: after a"
-            f" {command} these dead letters cannot be replayed, and old events send no commands",
+            f"{', '.join(sorted(steps))} failed on events that may lead to commands or calls: after a"
+            f" {command} these dead letters cannot be replayed, and old events send no commands and"
+            " count as replayed",
             code="COMMANDS_UNSENT",
             hint="first have a worker replay the letters, or drop them to give up the commands",
             try_command=f"flowlog dlq list {name_and_version(app)[0]} --step {min(steps)}",

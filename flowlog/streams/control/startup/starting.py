@@ -106,12 +106,13 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
             gather_topic(app),
             name_and_version(app)[0],
         )
-    if inventory.unused_topics and not unimported:  # Those steps would need their topics.
+    unused = [name for name in inventory.unused_topics if name not in topology.outboxes]
+    if unused and not unimported:  # Those steps would need their topics.
         log.warning(
             "%s: no step uses these topics any more; unless another app does, delete them:"
             " flowlog topics delete %s%s",
             app,
-            " ".join(inventory.unused_topics),
+            " ".join(unused),
             option,
         )
 

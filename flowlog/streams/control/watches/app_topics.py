@@ -137,6 +137,8 @@ class AppTopics:
         self._missing = ""
         self.has_new_writers = False
         """Whether more tasks write a repartition topic now. All tasks then need new plans."""
+        self.has_new_outboxes = False
+        """Whether all workers are ready for async steps to move; `jobs.outboxes` sets it."""
         self._has_grown = self._is_trim_refused = False
         if is_live:  # Until then, the outputs have the old version's types.
             publish_types(admin, topology)

@@ -7,8 +7,8 @@ All records have the aggregate's key. Numbers in headers are decimal text.
 
 | topic | value | headers |
 |---|---|---|
-| commands | tagged JSON | optional: `ID`, `EXPECTED_VERSION`, `REPLY`, `ORIGIN` |
-| events | tagged JSON | `VERSION`, `COMMAND_OFFSET`, and the command's `ID` and `ORIGIN` |
+| commands | tagged JSON | optional: `ID`, `EXPECTED_VERSION`, `REPLY`, `METADATA`, `ORIGIN`, `CAUSATION_ID`, `CORRELATION_ID` |
+| events | tagged JSON | `VERSION`, `EVENT_ID`, `CORRELATION_ID`, `COMMAND_OFFSET`, and the command's `ID`, `METADATA`, `ORIGIN` and `CAUSATION_ID` |
 | outcomes | `Verdict` as JSON | `COMMAND_OFFSET`, the command's `ID` and `REPLY`, each `EVENT`, `STATE` |
 
 A command in another partition than its key's is copied there, with `COPY_OF`. The events and the
@@ -29,10 +29,16 @@ ID: Final = "flowlog.command-id"
 EXPECTED_VERSION: Final = "flowlog.expected-version"
 REPLY: Final = "flowlog.reply"
 """Any token. Its presence says that a caller waits for the outcome that carries the same."""
+METADATA: Final = "flowlog.metadata"
+"""See `metadata`."""
 ORIGIN: Final = "flowlog.origin"
 """On a step's command, the time of the input that began its chain of commands and events."""
 ORIGIN_DIGITS_MAX: Final = 19
 VERSION: Final = "flowlog.version"
+EVENT_ID: Final = "flowlog.event-id"
+"""For this and the next two, see `event_ids`."""
+CAUSATION_ID: Final = "flowlog.causation-id"
+CORRELATION_ID: Final = "flowlog.correlation-id"
 COMMAND_OFFSET: Final = "flowlog.command-offset"
 COPY_OF: Final = "flowlog.copy-of"
 """The partition, offset and time of a command that was forwarded, with spaces between them."""
@@ -41,6 +47,10 @@ EVENT: Final = "flowlog.event"
 STATE: Final = "flowlog.state"
 REPLAYED: Final = "flowlog.replayed"
 """On its way through the app, an event that was read from the topic and not just decided."""
+ID_BY_COMMAND: Final = "flowlog.id-by-command"
+"""On an event that was decided while a worker of 0.5.0 could return, and on the replayed events of such workers."""
+CAUSE: Final = "flowlog.cause"
+"""In a repartition topic, the event that a record comes from. For both, see `runtime/results/event_causes.py`."""
 
 RECORD_BYTES_MAX: Final = 900_000
 """For all events of a command: they fit one outcome under Kafka's default `max.message.bytes`."""
@@ -103,7 +113,9 @@ def origin_in(headers: Iterable[tuple[str, bytes | None]]) -> int | None:
 
 def is_event(message: Any) -> bool:
     """Whether the record in a step comes from an event."""
-    return message is not None and any(name == VERSION for name, _ in message.headers() or ())
+    return message is not None and any(
+        name in (VERSION, CAUSE) for name, _ in message.headers() or ()
+    )
 
 
 def is_replayed(message: Any) -> bool:

@@ -26,7 +26,6 @@ import logging
 import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -43,13 +42,16 @@ from flowlog.streams.records import UNSET, Headers
 from flowlog.streams.serdes.round_trip import TOO_LARGE_FOR_UNSET
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.shapes import without_unset_fields
-from flowlog.streams.serdes.tagged import Tagged
 from flowlog.streams.state.entry import Entry, Flushed
 from flowlog.streams.state.store import Store
 
 from . import command_records as records
 from . import sealed_events as sealed
-from .command_records import AggregateTopics, Verdict
+from .command_records import Verdict
+from .event_ids import check_ids, event_id
+from .event_messages import EventMessage, replayed, with_own_id
+from .metadata import metadata_in
+from .model import HandlerCtx, Model
 
 log: Final = logging.getLogger("flowlog.streams.aggregates")
 
@@ -108,35 +110,13 @@ def moved_snapshot(
     return SNAPSHOTS.encode(snapshot._replace(command_offset=-1)), (row_key, place)
 
 
-@dataclass(slots=True)
-class Model:
-    """An aggregate's types and the user's command and event handlers. The decorators fill it."""
-
-    name: str
-    topics: AggregateTopics
-    init: Callable[[], Any]
-    commands: Tagged
-    events: Tagged
-    deciders: dict[type, Callable[[Any, Any], Any]]
-    appliers: dict[type, Callable[[Any, Any], Any]]
-    remember_ms: int
-    secrets_topic: str = ""
-    """Empty unless it is erasable."""
-
-    def apply(self, state: Any, event: Any) -> Any:
-        """The state after an event. The function may change the state that it is given."""
-        function = self.appliers[type(event)]
-        if (after := function(state, event)) is None:
-            raise TypeError(f"{function.__name__} returned None: return the next state")
-        return after
-
-
 class Outlet(NamedTuple):
     """The callbacks by which a `Decider` writes records and asks its task about keys.
 
     send: topic, key, value, time, headers and the source message.
     is_own_key: whether a key belongs to this partition.
     has_moved: whether a repartitioning has taken a key away from it.
+    has_event_ids: whether `ctx.id` goes by the event for the events that are decided now.
     """
 
     send: Callable[[str, bytes, bytes, int, Headers | None, Any], object]
@@ -145,6 +125,7 @@ class Outlet(NamedTuple):
     on_failure: OnFailure
     partition: int
     has_moved: Callable[[bytes], bool]
+    has_event_ids: Callable[[], bool]
 
 
 class _Outcome(NamedTuple):
@@ -157,27 +138,6 @@ class _Outcome(NamedTuple):
 
 _encode_outcome: Final = msgspec.msgpack.Encoder().encode
 _decode_outcome: Final = msgspec.msgpack.Decoder(_Outcome).decode
-
-
-class EventMessage:
-    """A wrapper of a Kafka message that replaces its value and headers with those of an event.
-
-    So in later steps, `ctx.headers`, dead letters and late records show the event.
-    """
-
-    __slots__ = ("_headers", "_source", "_value")
-
-    def __init__(self, source: Any, value: bytes, headers: Headers) -> None:
-        self._source, self._value, self._headers = source, value, headers
-
-    def value(self) -> bytes:
-        return self._value
-
-    def headers(self) -> Headers:
-        return self._headers
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._source, name)
 
 
 class Decider(KeyedStates):
@@ -194,6 +154,7 @@ class Decider(KeyedStates):
         ids: StateMaps,
         outlet: Outlet,
         *,
+        key_serde: Serde[Any],
         skips_failures: bool,
         cache_entries: int,
         keyring: sealed.Keyring | None = None,
@@ -204,13 +165,15 @@ class Decider(KeyedStates):
             store, SNAPSHOTS, fold, on_failure=outlet.on_failure, cache_entries=cache_entries
         )
         self._model = model
-        self._state_serde = state_serde
+        self._key_serde, self._state_serde = key_serde, state_serde
         self._ids = ids
         self._keyring = keyring
         self._outlet = outlet
         self._skips_failures = skips_failures
         self._is_replaying = True
         """Until its first command. Later outcomes are only the echoes of its own."""
+        self._replayed_command: tuple[bytes, int, int] | None = None
+        """The key, offset and time of the last command whose first event it has replayed."""
         self._new = Snapshot(0, -1, _NEVER, state_serde.encode(model.init()))
         topics = model.topics
         self._handlers = {
@@ -282,7 +245,7 @@ class Decider(KeyedStates):
             outcome = outcome._replace(verdict=replace(outcome.verdict, repeated=True))
             after = before
         else:
-            outcome, events = self._decide(key, before, raw, headers)
+            outcome, events = self._decide(key, before, raw, time_ms, headers)
             after = self._remember(before, command_id, outcome, self._outlet.wall_clock())
             if outcome.state is not None:
                 after = after._replace(version=outcome.verdict.version, state=outcome.state)
@@ -296,15 +259,19 @@ class Decider(KeyedStates):
         origin = [(records.COMMAND_OFFSET, b"%d" % offset)]
         origin += [(records.ID, command_id)] if command_id else []
         origin += [(records.SENT_TO, copy_of)] if copy_of else []
-        origin += [(sealed.ERA, b"%d" % self._keyring.era_of(key))] if self._keyring else []
-        origin_ms = records.origin_in(headers.items())
+        era = self._keyring.era_of(key) if self._keyring else 0
+        origin += [(sealed.ERA, b"%d" % era)] if self._keyring else []
+        shared, chain = [*origin, *_passed_on(headers)], headers.get(records.CORRELATION_ID)
+        shared += [] if self._outlet.has_event_ids() else [(records.ID_BY_COMMAND, b"")]
         for index, event in enumerate(events):
-            tags = [(records.VERSION, b"%d" % (before.version + 1 + index)), *origin]
-            if origin_ms is not None:
-                tags.append((records.ORIGIN, b"%d" % origin_ms))
-            stored = self._sealed(key, before.version + 1 + index, outcome.events[index], message)
-            send(topics.events, key, stored, time_ms, tags, message)
-            yield event, EventMessage(message, outcome.events[index], tags)
+            version, encoded = before.version + 1 + index, outcome.events[index]
+            own_id = event_id(topics.events, key, era, version, time_ms, headers)
+            chain = chain or own_id
+            tags = [(records.VERSION, b"%d" % version), *shared]
+            tags += (records.EVENT_ID, own_id), (records.CORRELATION_ID, chain)
+            stored, stored_tags = self._sealed(key, version, encoded, tags, message)
+            send(topics.events, key, stored, time_ms, stored_tags, message)
+            yield event, EventMessage(message, encoded, tags)
         self._answer(key, outcome, origin, headers.get(records.REPLY), message)
 
     def _is_known_copy(self, place: bytes | None) -> bool:
@@ -334,13 +301,15 @@ class Decider(KeyedStates):
             self._ids.apply(self._ids.changes())
 
     def _decide(
-        self, key: bytes, before: Snapshot, raw: bytes, headers: Mapping[str, Any]
+        self, key: bytes, before: Snapshot, raw: bytes, time_ms: int, headers: Mapping[str, Any]
     ) -> tuple[_Outcome, list[Any]]:
         """The outcome, and the events as objects."""
         model, version = self._model, before.version
         try:
             command = model.commands.decode(raw)
             expected = int(headers.get(records.EXPECTED_VERSION) or version)
+            check_ids(headers)
+            ctx = HandlerCtx(self._key_serde, key, time_ms, metadata_in(headers))
         except Exception as error:
             return _Outcome(Verdict("invalid", version, str(error))), []
         if expected != version:
@@ -348,7 +317,7 @@ class Decider(KeyedStates):
             return _Outcome(Verdict("conflict", version, reason)), []
         state = self._state_serde.decode(before.state)
         try:
-            events = _as_list(model.deciders[type(command)](state, command))
+            events = model.decide(state, command, ctx)
             rest = key, headers.get(records.ID), headers.get(records.REPLY)
             encoded = [model.events.encode(event) for event in events]
             if not _fits(encoded, *rest):
@@ -357,7 +326,7 @@ class Decider(KeyedStates):
                     raise ValueError(f"its events take more than {records.RECORD_BYTES_MAX} bytes")
                 log.warning(TOO_LARGE_FOR_UNSET, model.name, extra=RARELY)
                 events = [model.events.decode(event) for event in encoded]
-            after = self._applied(before.state, encoded)
+            after = self._applied(before.state, encoded, ctx)
         except Reject as rejection:
             return _Outcome(Verdict("rejected", version, rejection.reason)), []
         except Exception as error:
@@ -368,14 +337,14 @@ class Decider(KeyedStates):
             return _Outcome(Verdict("failed", version, f"{type(error).__name__}: {error}")), []
         return _Outcome(Verdict("accepted", version + len(events)), encoded, after), events
 
-    def _applied(self, stored: bytes, events: Sequence[bytes]) -> bytes:
+    def _applied(self, stored: bytes, events: Sequence[bytes], ctx: HandlerCtx) -> bytes:
         """The encoded state after these events.
 
         Events are applied as they are read back, so a replay gives the same state.
         """
         model, state = self._model, self._state_serde.decode(stored)
         for event in events:
-            state = model.apply(state, model.events.decode(event))
+            state = model.apply(state, model.events.decode(event), ctx)
         return self._state_serde.encode(state)
 
     def _answer(
@@ -425,14 +394,11 @@ class Decider(KeyedStates):
 
     # Secrets
 
-    def read_event(self, message: Any) -> bytes | None:
-        """The JSON of a record of the events topic; None if it was erased."""
-        key, stored, headers = message.key(), message.value(), dict(message.headers() or ())
-        if self._is_erased(key, message):
+    def read_event(self, message: Any) -> EventMessage | None:
+        """A record of the events topic as steps get it; None if it was erased."""
+        if self._is_erased(message.key(), message):
             return None
-        if sealed.ERA not in headers:
-            return bytes(stored)
-        return self._unsealed(key, stored, message.timestamp()[1], headers)
+        return self._unsealed(message, dict(message.headers() or ()))
 
     def _is_erased(self, key: bytes, message: Any) -> bool:
         """Whether it is an event or an outcome from before the key's last erasure."""
@@ -440,28 +406,31 @@ class Decider(KeyedStates):
         is_own = era > 0 and message.topic() != self._model.topics.commands
         return is_own and sealed.era_in(dict(message.headers() or ())) < era
 
-    def _sealed(self, key: bytes, version: int, event: bytes, message: Any) -> bytes:
-        """Encrypt an event, if the aggregate is erasable.
+    def _sealed(
+        self, key: bytes, version: int, event: bytes, tags: Headers, message: Any
+    ) -> tuple[bytes, Headers]:
+        """Encrypt an event and its metadata, if the aggregate is erasable.
 
         A key's first event makes its secret. Both are written in one transaction.
         """
         if (keyring := self._keyring) is None:
-            return event
+            return event, tags
         if (secret := self._ids.get(_SECRET)) is UNSET:
             secret = self._keep_secret(keyring.random_bytes(sealed.SECRET_BYTES))
             name, now_ms = sealed.secret_name(key, keyring.era_of(key)), self._outlet.wall_clock()
             self._outlet.send(self._model.secrets_topic, name, secret, now_ms, None, message)
-        return sealed.seal(secret, keyring.random_bytes(sealed.NONCE_BYTES), key, version, event)
+        return sealed.seal(secret, keyring.random_bytes, key, version, event, tags)
 
-    def _unsealed(
-        self, key: bytes, stored: bytes, time_ms: int, headers: Mapping[str, Any]
-    ) -> bytes:
+    def _unsealed(self, message: Any, headers: Mapping[str, Any]) -> EventMessage:
+        key, stored, tags = message.key(), message.value(), message.headers()
+        if sealed.ERA not in headers:
+            return replayed(message, stored, tags)
         if self._keyring is None:
             raise sealed.not_erasable(self._model.name)
-        self._ids.begin(key, time_ms)
+        self._ids.begin(key, message.timestamp()[1])
         if (secret := self._ids.get(_SECRET)) is UNSET:
             secret = self._keep_secret(self._keyring.find(key, sealed.era_in(headers)))
-        return sealed.unseal(secret, key, stored, headers)
+        return replayed(message, *sealed.unseal(secret, key, stored, tags))
 
     def _keep_secret(self, secret: bytes) -> bytes:
         self._ids.put(_SECRET, secret)
@@ -481,9 +450,9 @@ class Decider(KeyedStates):
         if version_text != b"%d" % (before.version + 1) or not self._outlet.is_own_key(entry.key):
             where = message.topic(), message.partition(), message.offset()
             raise records.broken_events(*where, entry.key, before.version + 1)
-        if sealed.ERA in headers:
-            raw = self._unsealed(entry.key, raw, time_ms, headers)
-        state = self._applied(before.state, [raw])
+        plain = self._unsealed(message, headers)
+        ctx = HandlerCtx(self._key_serde, entry.key, time_ms, metadata_in(dict(plain.headers())))
+        state = self._applied(before.state, [plain.value()], ctx)
         offset = self._note_command(entry.key, time_ms, message, headers)
         after = Snapshot(
             int(version_text),
@@ -492,8 +461,12 @@ class Decider(KeyedStates):
             state,
         )
         self._keep(entry, after, time_ms)
-        tags = [*message.headers(), (records.REPLAYED, b"")]
-        yield self._model.events.decode(raw), EventMessage(message, raw, tags)
+        command = entry.key, offset, time_ms
+        if offset < 0 or offset != before.command_offset:
+            self._replayed_command = command
+        elif command != self._replayed_command:
+            plain = with_own_id(plain)
+        yield self._model.events.decode(plain.value()), plain
 
     def _on_outcome(
         self, entry: Entry, raw: bytes, time_ms: int, message: Any, headers: Mapping[str, Any]
@@ -516,7 +489,9 @@ class Decider(KeyedStates):
             events = [value for name, value in message.headers() if name == records.EVENT]
             outcome = _Outcome(verdict, events, headers.get(records.STATE))
             after = self._remember(after, command_id, outcome, time_ms)
-        if after != before:
+        # An earlier command may have a later time than all events, if a broker's clock has gone back.
+        is_earlier = self._is_replaying and 0 <= offset < before.command_offset
+        if after != before or (is_earlier and time_ms > entry.timestamp_ms):
             self._keep(entry, after, time_ms)
         return iter(())
 
@@ -543,6 +518,14 @@ class Decider(KeyedStates):
             self._dirty.append(entry)
 
 
+def _passed_on(headers: Mapping[str, Any]) -> list[tuple[str, bytes]]:
+    """The headers of a command that its events have, and its outcome has not."""
+    origin_ms = records.origin_in(headers.items())
+    tags = [] if origin_ms is None else [(records.ORIGIN, b"%d" % origin_ms)]
+    names = records.CAUSATION_ID, records.METADATA
+    return tags + [(name, value) for name in names if (value := headers.get(name))]
+
+
 def _place_of(message: Any, time_ms: int) -> bytes:
     return b"%d %d %d" % (message.partition(), message.offset(), time_ms)
 
@@ -551,9 +534,3 @@ def _fits(events: Sequence[bytes], *rest: bytes | None) -> bool:
     """Whether one outcome can hold all this."""
     size_bytes = sum(map(len, events)) + records.EVENT_HEADER_BYTES * len(events)
     return size_bytes + sum(map(len, filter(None, rest))) <= records.RECORD_BYTES_MAX
-
-
-def _as_list(decided: Any) -> list[Any]:
-    if decided is None:
-        return []
-    return list(decided) if isinstance(decided, list | tuple | Iterator) else [decided]

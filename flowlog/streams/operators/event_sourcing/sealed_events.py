@@ -4,6 +4,7 @@
 
     an event's value:    nonce, 12 bytes | encrypted JSON | tag, 16 bytes
     authenticated too:   the event's version as text | ":" | the aggregate's key
+    its metadata:        the same in the header `SEALED_METADATA`, with "metadata " before the version
     a secret's record:   era as text | ":" | the aggregate's key  ->  32 bytes, or none once destroyed
 
 The era is the number of the key's last erasure, or 0. Events and outcomes have it in the header `ERA`.
@@ -17,14 +18,17 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from flowlog.streams.errors import StateError
+from flowlog.streams.records import Headers
 
-from .command_records import VERSION
+from .command_records import METADATA, VERSION
 
 ERA: Final = "flowlog.secret"
+SEALED_METADATA: Final = "flowlog.sealed-metadata"
 DESTROYED: Final = b""
 """Not a delete, which compaction would remove: a destroyed secret must differ from a lost one."""
 SECRET_BYTES: Final = 32
 NONCE_BYTES: Final = 12
+_OF_METADATA: Final = b"metadata "
 
 
 class Keyring(NamedTuple):
@@ -49,21 +53,52 @@ def era_in(headers: Mapping[str, Any]) -> int:
     return int(headers.get(ERA) or 0)
 
 
-def seal(secret: bytes, nonce: bytes, key: bytes, version: int, event: bytes) -> bytes:
-    """The stored form of an event."""
+def seal(
+    secret: bytes,
+    random_bytes: Callable[[int], bytes],
+    key: bytes,
+    version: int,
+    event: bytes,
+    headers: Headers,
+) -> tuple[bytes, Headers]:
+    """The stored form of an event and of its headers."""
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-    return nonce + AESGCM(secret).encrypt(nonce, event, b"%d:%s" % (version, key))
+    cipher, place = AESGCM(secret), b"%d:%s" % (version, key)
+
+    def encrypted(plain: bytes, authenticated: bytes) -> bytes:
+        nonce = random_bytes(NONCE_BYTES)
+        return nonce + cipher.encrypt(nonce, plain, authenticated)
+
+    return encrypted(event, place), [
+        (SEALED_METADATA, encrypted(value or b"", _OF_METADATA + place))
+        if name == METADATA
+        else (name, value)
+        for name, value in headers
+    ]
 
 
-def unseal(secret: bytes, key: bytes, stored: bytes, headers: Mapping[str, Any]) -> bytes:
-    """An event's JSON. Raises StateError, EVENTS_BROKEN, if the secret does not fit."""
+def unseal(secret: bytes, key: bytes, stored: bytes, headers: Headers) -> tuple[bytes, Headers]:
+    """An event's JSON, and its headers with plain metadata.
+
+    Raises StateError, EVENTS_BROKEN, if the secret does not fit.
+    """
     from cryptography.exceptions import InvalidTag
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-    nonce, version = stored[:NONCE_BYTES], headers.get(VERSION) or b""
+    place = b"%s:%s" % (dict(headers).get(VERSION) or b"", key)
+
+    def decrypted(data: bytes, authenticated: bytes) -> bytes:
+        return cipher.decrypt(data[:NONCE_BYTES], data[NONCE_BYTES:], authenticated)
+
     try:
-        return AESGCM(secret).decrypt(nonce, stored[NONCE_BYTES:], b"%s:%s" % (version, key))
+        cipher = AESGCM(secret)
+        return decrypted(stored, place), [
+            (METADATA, decrypted(value or b"", _OF_METADATA + place))
+            if name == SEALED_METADATA
+            else (name, value)
+            for name, value in headers
+        ]
     except (InvalidTag, ValueError):
         raise StateError(
             f"an event of key {key!r} cannot be decrypted with the key's secret",

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from flowlog.client.bounded import NO_END
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators.event_sourcing import command_records
-from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider, EventMessage
+from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider
 from flowlog.streams.refusals import cannot_backfill, sink_was_removed
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.tasks.shares import Share
@@ -322,15 +322,14 @@ class Backfills(Share):
             version = dict(headers).get(command_records.VERSION) or b""
             if key is None or not version.isdigit() or int(version) > version_of(key):
                 continue
-            if (raw := decider.read_event(message)) is None:
+            if (plain := decider.read_event(message)) is None:
                 continue
-            tags = [*headers, (command_records.REPLAYED, b"")]
             try:
-                event = node.model.events.decode(raw)
+                event = node.model.events.decode(plain.value())
             except Exception as error:
                 pipeline.writer.failures.handle(error, node, message)
             else:
-                yield key, event, time_ms, EventMessage(message, raw, tags), time_ms, tags
+                yield key, event, time_ms, plain, time_ms, plain.headers()
 
 
 def _follows(node: Node, names: set[str]) -> bool:

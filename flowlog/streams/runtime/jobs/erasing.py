@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final
 
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.schedule import Schedule
@@ -16,6 +18,8 @@ from flowlog.streams.topology.graph.nodes import StoreNode
 
 from .job import IsOver
 from .scans import RowScan
+
+log: Final = logging.getLogger("flowlog.streams.erasure")
 
 
 class RowSearch:
@@ -56,6 +60,27 @@ class RowSearch:
             elif is_over():
                 return False
         return True
+
+
+def drop_calls(task: Task, keys_by_step: Mapping[str, Collection[bytes]]) -> None:
+    """In a task behind an outbox, drop the waiting records of the erased keys, and cancel their calls."""
+    of_events = keys_by_step.get(task.pipeline.old_records.aggregate, ())
+    of_tables = {
+        key for node in task.sub_topology.stores for key in keys_by_step.get(node.name, ())
+    }
+    for queue in task.calls.stages:
+        own = keys_by_step.get(queue.node.name, ())
+        erased = [
+            record
+            for record in queue.records.values()
+            if record.row[0] in (own if record.source else of_tables)
+            or (record.source and record.source.message.key() in of_events)
+        ]
+        if erased:
+            log.warning(
+                "%s: dropped %d waiting records of erased keys", queue.node.name, len(erased)
+            )
+            queue.drop(erased)
 
 
 def erase_rows(task: Task, search: RowSearch) -> None:

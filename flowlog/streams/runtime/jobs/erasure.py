@@ -23,7 +23,7 @@ from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.stored.erasures import Erasure, ErasureProgress
 from flowlog.streams.stored.positions import TaskPosition
 
-from .erasing import RowSearch, erase_rows
+from .erasing import RowSearch, drop_calls, erase_rows
 from .job import IsOver, Job, JobTools, Need, follow
 
 
@@ -31,6 +31,9 @@ class ErasureShare(Share):
     """The job's state in one task: its progress in erasures.
 
     It holds the input while the task is behind or has paused, and the time during a search.
+
+    A task behind an outbox does not wait for its calls, whose service may be away. It drops those of the key,
+    and takes the results of no others during the search.
     """
 
     def __init__(self, task: Task, erased: ErasedKeys, progress: ErasureProgress) -> None:
@@ -39,6 +42,9 @@ class ErasureShare(Share):
         self.progress = self.goal = progress
         self.search: RowSearch | None = None
         self.holds_input = self.has_erasures  # until the first poll
+
+    def start(self) -> None:
+        self.waits_for_calls = not self.task.pipeline.old_records.aggregate
 
     @property
     def has_erasures(self) -> bool:
@@ -55,6 +61,7 @@ class ErasureShare(Share):
         holds = holds_input, self.search is not None
         if holds != (self.holds_input, self.holds_time):
             self.holds_input, self.holds_time = holds
+            self.holds_steps = self.holds_time and not self.waits_for_calls
             self.task.shares.refresh()
 
 
@@ -88,7 +95,9 @@ class ErasureJob(Job[ErasureShare]):
         return [share for share in shares if share.holds_input or self._log.unfinished]
 
     def need(self, share: ErasureShare) -> Need | None:
-        if share.task.calls.has_records:  # Their results may still make rows.
+        if (
+            share.waits_for_calls and share.task.calls.has_records
+        ):  # Their results may still make rows.
             return None
         return Need.COMMIT if share.goal.number and share.progress < share.goal else None
 
@@ -102,6 +111,9 @@ class ErasureJob(Job[ErasureShare]):
         if not self._has_offsets(task):
             return False
         search, share.search = share.search, None
+        if not share.waits_for_calls:
+            share.hold(holds_input=True)
+            drop_calls(task, keys)
         with self._steps.calling(task):
             erase_rows(task, search)
         share.progress, task.progress.needs_commit = share.goal, True
@@ -169,7 +181,12 @@ class ErasureJob(Job[ErasureShare]):
         erased, is_live, progress = self._erased, self._links.guard.role.is_live, share.progress
         goal = ErasureProgress(erased.current_era, has_paused=True)
         if (request := erased.in_progress) and is_live:
-            goal = ErasureProgress(request.number, request.number == self._deleted_number)
+            # A task behind a repartition topic pauses at once if it makes calls. Otherwise a hanging
+            # call could keep it from pausing, while all other tasks wait for it.
+            pauses_at_once = bool(share.task.calls.stages) and not share.task.external_topics
+            goal = ErasureProgress(
+                request.number, pauses_at_once or request.number == self._deleted_number
+            )
         is_behind = goal.number > 0 and share.task.committed_position.erasure < goal
         has_no_cut = progress.has_paused and progress.number > erased.current_era
         is_unknown = progress.number > _last_number(erased.requests)

@@ -3,7 +3,8 @@
 Each commit writes them to a topic, and a starting task reads them back.
 
 A task stores nothing while another job holds it, or while versions change over. It waits for its calls
-then, so erasures, migrations, backfills and rebuilds never meet a waiting record.
+then, so erasures, migrations, backfills and rebuilds never meet a waiting record. Only an erasure in a task
+behind an outbox does not wait.
 
 A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
 share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
@@ -53,6 +54,7 @@ class CallsShare(Share):
         self._open = last.calls_of(task.topics)
         """By step, as of the last flush."""
         self._settled = last.settled if self._open else {}
+        self._settled_by_step = last.settled_by_step if self._open else {}
         self._was_time_held = False
         self._hold(is_loading=bool(self._open))
         self.start_offset = min((calls.start_offset for calls in self._open.values()), default=0)
@@ -81,14 +83,15 @@ class CallsShare(Share):
         """What a job has held back is behind the time of the last commit, until the next one."""
         self._was_time_held |= self._is_time_held()
         shares = self.task.shares
-        return self._job.may_store and not (self._was_time_held or shares.holds_input)
+        return self._job.may_store and not (self._was_time_held or shares.waits_for_calls)
 
     def _is_time_held(self) -> bool:
         marks = self.task.progress.marks
         return bool(self.task.shares.held_times or marks.owes_results or marks.backfilled)
 
     def _prefix(self, step: str, stored: OpenCalls) -> bytes:
-        return f"{step}/{stored.topic}/{self.task.partition}/{stored.commit_number}".encode()
+        topic = stored.key_topic or stored.topic
+        return f"{step}/{topic}/{self.task.partition}/{stored.commit_number}".encode()
 
     # Reading
 
@@ -116,7 +119,7 @@ class CallsShare(Share):
             if stored := self._open.get(queue.node.name):
                 rows = self._rows.pop(self._prefix(queue.node.name, stored))
                 queue.log.stored = dict.fromkeys(rows, self.start_offset)
-                queue.load(rows, self._settled)
+                queue.load(rows, self._settled | self._settled_by_step.get(queue.node.name, {}))
         for prefix, rows in self._rows.items():  # The results of steps that are gone.
             self._write(prefix, dict.fromkeys(rows))
         self._rows.clear()
@@ -137,9 +140,13 @@ class CallsShare(Share):
             ahead.forget_results_below(task.next_offsets.get(topic, 0))
         flushed = {queue.node.name: self._flush_queue(queue) for queue in calls.stages}
         self._open = {step: stored for step, stored in flushed.items() if stored}
-        self._settled = {}
+        self._settled, self._settled_by_step = {}, {}
         if calls.has_records:
             self._settled = calls.settled_offsets(list(calls.queues), task.next_offsets)
+            for step, queue in calls.queues.items():
+                offsets = calls.settled_offsets([step], task.next_offsets)
+                if queue.records and offsets != self._settled:
+                    self._settled_by_step[step.name] = offsets
 
     def _flush_queue(self, queue: CallQueue) -> OpenCalls | None:
         changes = queue.log.take_changes(self._job.end_offset)
@@ -153,7 +160,8 @@ class CallsShare(Share):
             count=len(queue.log.stored),
             has_records=bool(queue.records),
             time_ms=-1 if queue.hold_ms is None else int(queue.hold_ms),
-            has_events=any(store.events for store in self.task.sub_topology.stores),
+            has_events=queue.follows_aggregate,
+            key_topic=before.key_topic if before else "",
         )
         self._write(self._prefix(queue.node.name, stored), changes)
         return stored if stored.count else None
@@ -177,7 +185,13 @@ class CallsShare(Share):
         self._job.is_written |= bool(records)
 
     def position_fields(self) -> Mapping[str, Any]:
-        return {"calls": self._open, "settled": self._settled} if self._open else {}
+        if not self._open:
+            return {}
+        return {
+            "calls": self._open,
+            "settled": self._settled,
+            "settled_by_step": self._settled_by_step,
+        }
 
     def written(self) -> None:
         if self.task.calls.stages:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from flowlog.client.records import Headers
 from flowlog.streams.progress.marks import HEADER as TIME_HEADER
@@ -27,7 +28,7 @@ from flowlog.streams.stored.dead_letters import (
 )
 from flowlog.streams.topology.analysis.deletes import DELETE_HEADER
 from flowlog.streams.topology.code.switched_off import PartialFuser
-from flowlog.streams.topology.graph.names import name_and_version, replay_topic
+from flowlog.streams.topology.graph.names import is_outbox_topic, name_and_version, replay_topic
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.walks import reaches
 from flowlog.streams.topology.segment import Segment
@@ -66,6 +67,7 @@ def place_of(
     """
     given = letter.input
     place = (given.topic, given.partition) if given else letter.origin and letter.origin[:2]
+    place = place and (_input_of_step(letter, topology, place[0]), place[1])
     if place is None or not topology.placement.number:
         return place
     for part in topology.sub_topologies:
@@ -85,6 +87,21 @@ def place_of(
                 topic = source.topic.name
                 return topic, topology.partitioner_of(part)(key, counts.get(topic, 1))
     return place
+
+
+def _input_of_step(letter: Letter, topology: Topology, topic: str) -> str:
+    """The topic that gives the letter's step its records now, if it has moved to or from an outbox."""
+    for name, aggregate in topology.aggregates().items():
+        is_outbox = is_outbox_topic(topic) and topic.startswith(f"{topology.app}-{name}-")
+        if is_outbox or topic in aggregate.model.topics:
+            task = topology.sub_topology_of(aggregate.events.topic)
+            outboxes = [written.topic.name for written in task.writes if written.node.is_outbox]
+            for candidate in (*outboxes, aggregate.events.topic if is_outbox else topic):
+                part = topology.sub_topology_of(candidate)
+                steps = routes(part, [source.node for source in part.sources])
+                if any(step.name == letter.exact_step and not step.is_filter for step, _ in steps):
+                    return candidate
+    return topic
 
 
 class Replayer:
@@ -189,6 +206,10 @@ class Replayer:
             raise _ObstacleError("it does not name its source record or its task")
         sources = self._sub_topology.entries
         source = next((source for source in sources if source.topic.name == place[0]), None)
+        if source is None and is_outbox_topic(place[0]):
+            raise _ObstacleError(
+                f"no step {letter.step} gets these events any more; to replay it, give the step that name again"
+            )
         if source is None or place[1] != self._pipeline.id.partition:
             raise _ObstacleError(f"the app does not read {place[0]}-{place[1]}")
         roots = [root.node for root in ([source] if letter.origin else sources)]
@@ -261,6 +282,8 @@ class Replayer:
     ) -> tuple[Callable[[Sequence[Any]], None], Any]:
         """The segment that begins at the step, and the row for it."""
         serde: Serde[Any] | None
+        if given.value is UNSET and is_outbox_topic(given.topic):  # The step may have moved since.
+            given = replace(given, value=letter.value)
         if given.value is UNSET:
             if not gets_source_value(self._sub_topology, source.topic.name, step):
                 raise _ObstacleError(f"{NOT_KEPT}: another step has been put before it")

@@ -16,6 +16,7 @@ from .index import IndexJob
 from .layouts import LayoutJob
 from .migration import MigrationJob
 from .open_calls import OpenCallsJob
+from .outboxes import OutboxJob
 from .replay import ReplayJob
 from .resync import ResyncJob
 from .scheduler import JobTable
@@ -34,6 +35,7 @@ JOBS: Final[JobTable] = {
     ReplayJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
     ResyncJob: (*_FIRST, MigrationJob, ErasureJob),
     IndexJob: (),
+    OutboxJob: (),
     UnknownLoadsJob: (*_FIRST, MigrationJob, ErasureJob),
     ClockJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
     ReportJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),

@@ -20,7 +20,7 @@ from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_plan import problems
 from flowlog.streams.control.resources.inventory import take_inventory
-from flowlog.streams.errors import ProcessingError, StateError
+from flowlog.streams.errors import NotHereError, ProcessingError, StateError
 from flowlog.streams.ports import BY_KEY, OutRow
 from flowlog.streams.queries.local import LocalTables, QueryService
 from flowlog.streams.runtime.jobs.job import InputEnd
@@ -28,6 +28,7 @@ from flowlog.streams.runtime.pacing import LockstepPacing
 from flowlog.streams.runtime.restoring.event_indexer import EventIndexer
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.results.counters import Counters
+from flowlog.streams.runtime.serving.write_waits import WriteWaits
 from flowlog.streams.runtime.session import Session, SessionOptions
 from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.runtime.tasks.task import Task
@@ -122,6 +123,7 @@ class LockstepWorker:
         self._indexer = EventIndexer(self.admin, self._open_store, lambda: self.running().values())
         self._indexing = threading.Lock()
         self.tables.event_index_of = self._event_index_of
+        self.tables.start_wait = WriteWaits(self._running_session, lambda: self.tables).start
         if beside is None:
             self.cluster.create_topic(dlq_topic(topology.app), partitions)
             prepare_topics(self.admin, topology, partitions=partitions)
@@ -130,6 +132,11 @@ class LockstepWorker:
     def code(self) -> Topology:
         """The topology as it was given. `topology` is what the last session has made of it."""
         return self._app.compiled
+
+    def _running_session(self) -> Session:
+        if self.session is None:
+            raise NotHereError("the worker does not run")
+        return self.session
 
     def for_version(self, topology: Topology) -> LockstepWorker:
         """A worker of another version of the app, on the same cluster. It has not started."""

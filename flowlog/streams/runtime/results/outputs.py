@@ -33,8 +33,8 @@ class Outputs:
     def __init__(self, refuse: Callable[[str, Refused], None]) -> None:
         """`refuse` is called for rows that cannot be written, with their topic."""
         self._refuse = refuse
-        self.before_send: Callable[[str, list[OutRow]], None] = lambda topic, rows: None
-        """May replace or remove some of a topic's rows."""
+        self.filters: list[Callable[[str, list[OutRow]], None]] = []
+        """Each may replace or remove some of a topic's rows before they are sent."""
         self.parcels: ParcelWriter | None = None
         """Set if the task writes channels."""
         self._is_commit_next = False
@@ -129,7 +129,7 @@ class Outputs:
         channels = self.parcels.channels if self.parcels else ()
         for topic, rows in self._rows.items():
             if rows and topic not in channels:
-                self.before_send(topic, rows)
+                self._filter(topic, rows)
                 signature = self._signatures.get(topic)
                 sent = rows if signature is None else SignedRows(rows, signature)
                 refused += [(topic, refusal) for refusal in self._send(sender, topic, sent)]
@@ -149,13 +149,17 @@ class Outputs:
         if refused:
             self.drain(sender)  # the dead letters
 
+    def _filter(self, topic: str, rows: list[OutRow]) -> None:
+        for change in self.filters:
+            change(topic, rows)
+
     def _send_parcel(self, sender: Sender, parcels: ParcelWriter) -> list[tuple[str, Refused]]:
         is_due, self._is_commit_next = self._is_commit_next or not parcels.has_transactions, False
         by_channel = {name: rows for name in parcels.channels if (rows := self._rows.get(name))}
         if not (is_due and by_channel):
             return []
         for channel, rows in by_channel.items():
-            self.before_send(channel, rows)
+            self._filter(channel, rows)
         refused = list(parcels.send(sender, by_channel))
         for rows in by_channel.values():
             rows.clear()

@@ -1,7 +1,7 @@
 """Computes `ctx.id`, by which a user function can recognize a record that it gets again.
 
-It is a hash of the app, the step, the record's *cause* (such as an input message or a timer), and
-its number among the records of that cause.
+It is a hash of the app, the step, the record's *cause* (such as an input message, an aggregate's event or a
+timer), and its number among the records of that cause.
 
 Users store these ids as idempotency keys: what is hashed must never change.
 
@@ -27,14 +27,21 @@ from flowlog.streams.operators.event_sourcing.command_records import is_event
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.stored.dead_letters import LetterMessage
-from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.graph.names import is_outbox_topic, name_and_version
 from flowlog.streams.topology.graph.nodes import Node
+
+from .event_causes import Cause, EventCauses, emits_one, is_by_command, last_count
 
 
 class RecordIds:
     """The generator of `ctx.id` for the records of one step in one task."""
 
-    def __init__(self, app: str, node: Node) -> None:
+    def __init__(self, app: str, node: Node, *, is_replaying: bool = False) -> None:
+        """`is_replaying`: the app's version is being built, so the live one processes its records too."""
+        self.is_replaying = is_replaying
+        self._events = EventCauses(node)
+        self._gets_one = all(map(emits_one, node.parents))
+        """Whether an event gives the step at most one record."""
         self._names = name_and_version(app)[0], node.name
         origin = _origin(node)
         self._has_closed_windows = (
@@ -46,7 +53,7 @@ class RecordIds:
             map(may_read_id, node.senders)
         )
         """Whether a cause may give the step several records, and the step may ask for their ids."""
-        self._is_spread = self.is_numbered and _may_be_spread(node)
+        self._is_spread = self.is_numbered and may_be_spread(node)
         self.has_repeatable_commands = False
         """Whether the step has sent a command that it would send again after a reset."""
         self.latest_number = 0
@@ -65,15 +72,20 @@ class RecordIds:
         if message is None or self._is_spread:
             self.latest_number = self._update_count = self._update_count + 1
             return self._update_count
-        cause: Hashable
-        if type(message) is TimerCause:
-            cause = message
-        elif type(message) is LetterMessage:
-            cause = message.letter.identity
-        else:
-            cause = message.topic(), message.partition(), message.offset()
+        cause = self.counted_cause(message)
         number = self.latest_number = self._counts[cause] = self._counts.get(cause, -1) + 1
         return number
+
+    def counted_cause(self, message: Any) -> Hashable:
+        """The cause among whose records those of a message are numbered."""
+        if type(message) is TimerCause:
+            return message
+        if type(message) is LetterMessage:
+            return message.letter.identity
+        return self._event_of(message) or (message.topic(), message.partition(), message.offset())
+
+    def _event_of(self, message: Any) -> Cause | None:
+        return self._events.of(message) if self._events else None
 
     def note_command(self, message: Any) -> None:
         """The step has sent a command. A reset repeats no tick of a cron, and marks old events."""
@@ -82,8 +94,8 @@ class RecordIds:
             self.has_repeatable_commands = True
 
     def committed(self) -> None:
-        """All records of the causes so far have reached the step."""
-        self._counts.clear()
+        """All records of the causes so far have reached the step, except in a replay of a command's events."""
+        self._counts = last_count(self._counts) if self._events else {}
 
     def id_of(self, message: Any, key: bytes | None, number: int) -> str:
         """The id of a record. Any thread may ask."""
@@ -94,7 +106,14 @@ class RecordIds:
             letter = message.letter  # Its source record's numbers are taken by other results.
             if letter.step == self._names[1] and letter.input and letter.input.id:
                 return letter.input.id
-            cause = "letter", letter.identity, number
+            event = self._event_of(message) if self._gets_one else None
+            cause = (
+                *(event if event and not is_by_command(event) else ("letter", letter.identity)),
+                number,
+            )
+        elif message is not None and (event := self._event_of(message)):
+            is_counted = is_by_command(event) and is_outbox_topic(message.topic())
+            cause = event if is_counted and not number else (*event, number)
         elif message is not None:  # The timestamp tells a topic from an earlier one of its name.
             place = message.topic(), message.partition(), message.offset(), message.timestamp()[1]
             cause = "record", *place, number
@@ -117,7 +136,7 @@ def _origin(node: Node, *, keeping_keys: bool = False) -> Node | None:
     return None
 
 
-def _may_be_spread(node: Node) -> bool:
+def may_be_spread(node: Node) -> bool:
     """Whether a sorter may hold one result of a record while another reaches the step."""
     for sorter in _steps_before(node):
         if sorter.sorted_by is sorter:

@@ -18,9 +18,14 @@ from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.stored.dead_letters import LetterMessage, StepInput
+from flowlog.streams.topology.analysis.calls import treats_replays_apart
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.graph.sends import sent_topics
-from flowlog.streams.topology.graph.walks import follows_changes, skips_old_events
+from flowlog.streams.topology.graph.walks import (
+    follows_aggregate,
+    follows_changes,
+    skips_old_events,
+    steps_from,
+)
 from flowlog.streams.topology.segment import Given
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.failed_rows import packed_topics, row_keys
@@ -49,8 +54,8 @@ class StepInputs:
 
     def __init__(self, topology: Topology, sub_topology: SubTopology, partition: int) -> None:
         self._app = topology.app
-        self._command_topics = {aggregate.commands for aggregate in topology.aggregate_topics()}
-        self._may_execute: dict[Node, bool] = {}
+        self._topology = topology
+        self._needs_new: dict[Node, bool] = {}
         self._sub_topology = sub_topology
         self._partition = partition
         self._packed = packed_topics(sub_topology)
@@ -86,10 +91,10 @@ class StepInputs:
                 has_results=first.has_results,
                 filled=first.filled,
             )
-        if step is not None and _follows_aggregate(step) and is_event(message):
+        if step is not None and follows_aggregate(step) and is_event(message):
             if skips_old_events(step):
                 kept = replace(kept, outlives_reset=True)
-            elif not is_replayed(message) and self._leads_to_commands(step):
+            elif not is_replayed(message) and self._needs_new_event(step):
                 kept = replace(kept, may_owe_commands=True)
         if isinstance(given, str):
             return replace(kept, obstacle=given)
@@ -122,22 +127,19 @@ class StepInputs:
         headers = headers if headers is UNSET else tuple(headers or ())
         return replace(kept, time_ms=given.time_ms, key=key, value=value, headers=headers)
 
-    def _leads_to_commands(self, step: Node) -> bool:
-        """Whether it, or a step after it, may call `ctx.execute`."""
-        if step not in self._may_execute:
-            topics = {topic for function in step.senders for topic in sent_topics(function)}
-            is_sender = None in topics or not topics.isdisjoint(self._command_topics)
-            self._may_execute[step] = is_sender or any(map(self._leads_to_commands, step.children))
-        return self._may_execute[step]
+    def _needs_new_event(self, step: Node) -> bool:
+        """Whether it, or a step after it, may do less for a replayed event."""
+        if step not in self._needs_new:
+            later = steps_from(step)
+            self._needs_new[step] = any(
+                treats_replays_apart(self._topology, node) for node in later
+            )
+        return self._needs_new[step]
 
 
 def _has_changing_rows(step: Node) -> bool:
     is_derived = step.in_view is not None and follows_changes(step)
     return step.takes_changes or (step.emits_changes and step.carries_rows) or is_derived
-
-
-def _follows_aggregate(step: Node) -> bool:
-    return any(parent.events or _follows_aggregate(parent) for parent in step.parents)
 
 
 def kept_serde(step: Node) -> Serde[Any]:

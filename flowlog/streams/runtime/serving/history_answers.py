@@ -21,6 +21,15 @@ from flowlog.streams.topology.graph.nodes import StoreNode
 from .served_worker import ServedWorker
 
 PAGE_BYTES: Final = 16 << 20
+_ENTRY_FIELDS: Final = (
+    "version",
+    "timestamp",
+    "id",
+    "metadata",
+    "event_id",
+    "causation_id",
+    "correlation_id",
+)
 
 
 class HistoryAnswers:
@@ -51,9 +60,12 @@ class HistoryAnswers:
                 if len(entries) == limit or size_bytes > PAGE_BYTES:
                     return answer | {"next": last}
                 event = serde.encode(stored.event)
-                entry = {"version": stored.version, "timestamp": stored.timestamp, "id": stored.id}
+                entry = {name: getattr(stored, name) for name in _ENTRY_FIELDS}
                 entries.append(entry | value_field("value", serde, event))
-                last, size_bytes = stored.version, size_bytes + len(event)
+                last, size_bytes = (
+                    stored.version,
+                    size_bytes + len(event) + len(str(stored.metadata)),
+                )
         return answer
 
     def state(self, key: bytes, version: str | None, at: str | None) -> dict[str, Any]:

@@ -12,10 +12,11 @@ from starlette.requests import Request
 
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import to_ms
-from flowlog.streams.queries.local import ReadOptions
+from flowlog.streams.queries.local import WAIT_S, ReadOptions
 from flowlog.streams.queries.paging import Cursor
 from flowlog.streams.queries.query import window_of
 from flowlog.streams.queries.texts import key_from_text, time_span
+from flowlog.streams.queries.write_tokens import is_token
 from flowlog.streams.topology.graph.nodes import StoreNode
 
 LIMIT_DEFAULT: Final = 100
@@ -27,7 +28,8 @@ WAIT_MAX_MS: Final = 3_600_000
 KEY_PARAMETERS: Final = ("since", "until", "limit", "after", "wait", "stale_ok")
 TABLE_PARAMETERS: Final = (*KEY_PARAMETERS, "prefix", "from_key", "to_key", "local")
 INDEX_PARAMETERS: Final = (*KEY_PARAMETERS, "value", "from_value", "to_value", "descending")
-RANKING_PARAMETERS: Final = ("group", "at", "wait", "stale_ok")
+RANKING_PARAMETERS: Final = ("group", "at", "after", "wait", "stale_ok")
+LOOKUP_PARAMETERS: Final = ("after", "wait", "stale_ok")
 
 
 class QueryParameters:
@@ -84,15 +86,12 @@ class QueryParameters:
     def after(self) -> Cursor | None:
         """The cursor to resume from."""
         text = self._texts.get("after")
-        return None if text is None else Cursor.parse(text)
+        return None if text is None or is_token(text) else Cursor.parse(text)
 
     def options(self) -> ReadOptions:
-        """The options for querying other workers."""
-        wait = self._texts.get("wait")
-        stale_ok = self.flag("stale_ok")
-        if wait is None:
-            return ReadOptions(stale_ok=stale_ok)
-        return ReadOptions(min(to_ms(wait), WAIT_MAX_MS) / 1000, stale_ok)
+        """The options for querying other workers. A standby may lack the write in `after`."""
+        stale_ok = self.flag("stale_ok") and not is_token(self._texts.get("after"))
+        return ReadOptions(wait_s_of(self._texts.get("wait")), stale_ok)
 
     def flag(self, name: str) -> bool:
         """The value of a boolean parameter."""
@@ -100,6 +99,11 @@ class QueryParameters:
         if text not in ("true", "false"):
             raise ConfigError(f"{name}={text} is neither true nor false")
         return bool(text == "true")
+
+
+def wait_s_of(text: str | None) -> float:
+    """The value of the parameter `wait`."""
+    return WAIT_S if text is None else min(to_ms(text), WAIT_MAX_MS) / 1000
 
 
 async def body_of(request: Request) -> bytes | None:

@@ -5,7 +5,7 @@
     GET /v1/tables/{table}/{key}    a key's value, or its windows
     GET /v1/tables/{table}/changes  server-sent events, given `snapshot=` or `Accept: text/event-stream`
     POST /v1/lookups/{table}        the rows of several keys, in a table without windows
-    GET /v1/aggregates/{table}/events/{key}  a key's events, after the version `after=`; also takes `limit=`
+    GET /v1/aggregates/{table}/events/{key}  a key's events with their `metadata` and ids, after the version `after=`; also takes `limit=`
     GET /v1/aggregates/{table}/state/{key}   its state after `version=` events, or `at=` a time
     GET /v1/indexes/{table}/{index}             the rows that an index finds
     GET /v1/rankings/{table}/{ranking}          the rows of a ranking, each with its `place`
@@ -18,6 +18,7 @@
     POST /v1/batches/{table}        the rows that an SQL statement needs; not for other clients
     POST /v1/partitions             queries between workers, in msgpack; not for other clients
     POST /v1/waits                  the wait of `app.caught_up` for code of another version; not for other clients
+    POST /v1/waits/{table}          the wait of a Python client's `after=`; not for other clients
 
 Any worker answers for all. A row has its key, `value` and `timestamp`; a window also has `start`,
 `end` and `closed`. A scan lists its rows in `entries`, a key of a windowed table in `windows`.
@@ -29,7 +30,8 @@ Row queries accept:
 
     since=, until=      windows that touch this time: -1h, 2026-01-05T12:00Z, or ms since 1970
     limit=, after=      page size, up to 10,000, and the `next` cursor of the previous response
-    wait=               how long to wait for a partition that is moving: 5s
+    after=              or the `token` of a write: first wait until the table shows it. No standby answers then
+    wait=               how long to wait for that write, and then for a partition that is moving: 5s
     stale_ok=true       allow a standby; `lag` is how many changes it may be missing
 
 Table scans also accept:
@@ -44,12 +46,12 @@ Indexes also accept:
     from_value=, to_value=  a range for the next field; `to_value` itself is left out
     descending=true         the highest value first
 
-Rankings accept `wait`, `stale_ok` and:
+Rankings accept a token in `after`, `wait`, `stale_ok` and:
 
     group=              the group; once for each field in the ranking's `per`
     at=                 a time in the window to rank; by default the latest window
 
-A lookup accepts `wait` and `stale_ok`. Its body is `{"keys": ["ada", "bob"]}`, with up to 1,000 keys, each written as a
+A lookup accepts a token in `after`, `wait` and `stale_ok`. Its body is `{"keys": ["ada", "bob"]}`, with up to 1,000 keys, each written as a
 row's `key` shows it. Its `entries` are in the same order: a row, null for a key without one, or an `error` for a key of the wrong type.
 
 A table's `changes` sends a message with the row for each committed change; its `value` is null for a delete. With
@@ -65,14 +67,15 @@ A running task has counts of what it has committed in this worker, in all and fo
 `records`, `late`, `set_aside`, `dropped` (no key or no value), `unmatched`, `skipped`,
 `dead_letters` and `newer_rows` (joined with a row that is newer than the record). A step's `records` is null before its first.
 
-400: invalid query. 401: the token or the login is missing or wrong.
+400: invalid query, or the write in `after` cannot reach the table. 401: the token or the login is missing or wrong.
 403: the caller lacks a right, or the request's host name is not allowed; see `--http-allow-host`.
 404: no such table, index or key. 410: the whole time range is past the retention.
-503 with Retry-After: no worker responded in time, or the cluster cannot be asked about a login.
+503 with Retry-After: no worker responded in time, the table has not shown the write in time, or the cluster cannot be asked about a login.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from starlette.applications import Starlette
@@ -85,6 +88,7 @@ from flowlog.client.access.people import NeededRight
 from flowlog.client.errors import ClientError
 from flowlog.streams.activity import report
 from flowlog.streams.connection import live_catch_up
+from flowlog.streams.queries import remote_waits
 from flowlog.streams.queries.remote import PATH, RoutedTables
 from flowlog.streams.runtime.connectors.endpoint import Endpoint
 from flowlog.web.gate import GatedRoute, any_login, filtered, refusal_of
@@ -92,6 +96,7 @@ from flowlog.web.gate import GatedRoute, any_login, filtered, refusal_of
 from .served_worker import ServedWorker
 from .status_routes import StatusRoutes
 from .table_routes import TableRoutes
+from .write_answers import wait_for_client
 
 if TYPE_CHECKING:
     from flowlog.streams.connection.events import ChangeEvents
@@ -132,6 +137,9 @@ def build_asgi(
             GatedRoute("/v1/batches/{table}", routes.batches, of_table, ["POST"]),
             GatedRoute("/v1/lookups/{table}", routes.get_many, of_table, ["POST"]),
             GatedRoute(live_catch_up.PATH, routes.catch_up, of_app, ["POST"]),
+            GatedRoute(
+                remote_waits.PATH, partial(wait_for_client, worker, tables), of_table, ["POST"]
+            ),
         ],
         exception_handlers={ClientError: _refuse_caller, ClientDisconnect: _answer_nobody},
     )

@@ -11,6 +11,7 @@ from starlette.responses import Response
 
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.errors import NotHereError
+from flowlog.streams.queries.remote_waits import WaitTimeoutError
 
 STATUS_OF_CODE: Final = {"NO_SUCH_TABLE": 404, "NO_SUCH_INDEX": 404, "WINDOWS_EXPIRED": 410}
 
@@ -19,12 +20,19 @@ def refusing(handle: Callable[[Request], Response], request: Request) -> Respons
     """Run a handler, turning errors into HTTP responses."""
     try:
         return handle(request)
-    except NotHereError as error:
-        return _refusal(error, 503, {"retry-after": "1"}, owner=error.owner)
-    except ConfigError as error:
-        return _refusal(error, 400)
     except FlowlogError as error:
-        return _refusal(error, STATUS_OF_CODE.get(error.code, 500))
+        return error_answer(error)
+
+
+def error_answer(error: FlowlogError) -> Response:
+    """The HTTP response for an error."""
+    if isinstance(error, NotHereError):
+        return _refusal(error, 503, {"retry-after": "1"}, owner=error.owner)
+    if isinstance(error, WaitTimeoutError):
+        return _refusal(error, 503, {"retry-after": "1"})
+    if isinstance(error, ConfigError):
+        return _refusal(error, 400)
+    return _refusal(error, STATUS_OF_CODE.get(error.code, 500))
 
 
 def _refusal(

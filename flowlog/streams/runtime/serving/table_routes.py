@@ -41,6 +41,7 @@ from .http_requests import (
     INDEX_PARAMETERS,
     KEY_PARAMETERS,
     LIMIT_MAX,
+    LOOKUP_PARAMETERS,
     RANKING_PARAMETERS,
     TABLE_PARAMETERS,
     TOO_LONG,
@@ -55,6 +56,7 @@ from .lookup_answers import lookup_entries
 from .query_threads import QueryThreads
 from .row_answers import caveats, entries_answer, row_entry, row_fields, take_rows
 from .served_worker import ServedWorker
+from .write_answers import wait_for_write
 
 if TYPE_CHECKING:
     from flowlog.streams.connection.events import ChangeEvents
@@ -110,20 +112,36 @@ class TableRoutes:
 
     async def scan(self, request: Request) -> Response:
         """Rows of all partitions."""
-        return await self._client_threads.run(lambda: refusing(self._scan, request))
+        return await self._read(request, self._scan)
 
     async def get(self, request: Request) -> Response:
         """A key's value, or its windows."""
-        handle = self._changes if asks_for_changes(request) else self._get
-        return await self._client_threads.run(lambda: refusing(handle, request))
+        if asks_for_changes(request):
+            return await self._read(request, self._changes)
+        return await self._read(request, self._get, has_key=True)
+
+    async def _read(
+        self,
+        request: Request,
+        handle: Callable[[Request], Response],
+        *,
+        has_key: bool = False,
+        has_cursors: bool = True,
+    ) -> Response:
+        """Answer a query for rows, once the table shows the write in `after=`."""
+        refusal = await wait_for_write(
+            self._tables, request, has_key=has_key, has_cursors=has_cursors
+        )
+        return refusal or await self._client_threads.run(lambda: refusing(handle, request))
 
     async def get_many(self, request: Request) -> Response:
         """The rows of several keys."""
-        return await self._answer_with_body(request, self._get_many)
+        refusal = await wait_for_write(self._tables, request, has_cursors=False)
+        return refusal or await self._answer_with_body(request, self._get_many)
 
     def _get_many(self, body: bytes, request: Request) -> Response:
         node = self._table(request)
-        parameters = QueryParameters(request, ["wait", "stale_ok"])
+        parameters = QueryParameters(request, LOOKUP_PARAMETERS)
         entries = lookup_entries(self._tables, node, body, parameters.options())
         answer: dict[str, Any] = {"table": node.name, "entries": entries}
         if parameters.warnings:
@@ -215,16 +233,16 @@ class TableRoutes:
 
     async def find(self, request: Request) -> Response:
         """Rows by an index."""
-        return await self._client_threads.run(lambda: refusing(self._find, request))
+        return await self._read(request, self._find)
 
     async def top(self, request: Request) -> Response:
         """A ranking."""
-        return await self._client_threads.run(lambda: refusing(self._top, request))
+        return await self._read(request, self._top, has_cursors=False)
 
     async def follow_top(self, request: Request) -> Response:
         """A ranking's changes."""
         follow = partial(self._top, follows=True)
-        return await self._client_threads.run(lambda: refusing(follow, request))
+        return await self._read(request, follow, has_cursors=False)
 
     def _find(self, request: Request) -> Response:
         node, parameters = self._table(request), QueryParameters(request, INDEX_PARAMETERS, "value")
@@ -261,7 +279,7 @@ class TableRoutes:
         if not follows:
             return json_answer(answer(rows))
         assert self._events is not None
-        feed = RankingFeed(partial(read, ReadOptions(0, parameters.flag("stale_ok"))), answer)
+        feed = RankingFeed(partial(read, ReadOptions(0, parameters.options().stale_ok)), answer)
         self._events.add(feed)
         return event_response(ranking_events(feed))
 

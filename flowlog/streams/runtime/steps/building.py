@@ -109,6 +109,7 @@ class OperatorStages:
             on_retraction=pipeline.unreported.on_retraction(node),
             send=partial(pipeline.writer.send, node),
             time_before_loop=partial(pipeline.owner.time_before_loop, node),
+            has_event_ids=lambda: pipeline.has_event_ids,
             new_ctx=partial(pipeline.new_ctx, node),
             resource=lambda parameter: pipeline.pool.resources.get(parameter),
         )

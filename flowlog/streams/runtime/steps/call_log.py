@@ -54,7 +54,7 @@ class OpenRecord:
 
     row: its value is the tuple of the function's arguments.
     number: its place in the queue.
-    group: the `number` of the first record that came in the same batch.
+    group: the `number` of the first record of its batch that has the same cause; see `QueueRules`.
     hold_ms: downstream steps must not pass this stream time before they have its results.
     offsets: by topic, the task's committed offsets before it read what has led to this record.
     size_bytes, result_bytes: of its values, and of the results that it has.

@@ -18,7 +18,7 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
@@ -36,6 +36,7 @@ from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.stored.dead_letters import LetterMessage
 from flowlog.streams.stored.open_calls import decode_call, share_messages, stranded
 from flowlog.streams.topology.graph.nodes import CallingNode
+from flowlog.streams.topology.graph.walks import follows_aggregate
 from flowlog.streams.topology.topology import TaskId
 
 from .call_log import CallLog, OpenRecord, SourceMessage
@@ -88,7 +89,7 @@ class QueueRules:
     may_go_on: whether the task may go on, and commit, while the queue has records.
     may_share_messages: whether a commit may store a message once for all its records.
     keeps_order: results leave in the order of their records, also across keys.
-    keeps_groups: the results of one batch leave together, because a later `ctx.id` counts them.
+    keeps_groups: the results of one cause leave together, because a later `ctx.id` counts them.
     has_delayed_input: earlier steps hold its records back until a commit; see `Stage.delay_ms`.
     needs_exact_time: it or a later step depends on time. If not, a whole batch holds the time before it.
     """
@@ -118,6 +119,7 @@ class CallQueue(ABC):
             run = tools.traces.around_calls(node, run)
         has_rate = node.options.rate_per_s is not None
         self.caller = Caller(node, tools.task, run, has_rate, self._result_size)
+        self.follows_aggregate = follows_aggregate(node)
         self.rules = QueueRules()
         self.log = CallLog(node)
         self.records = OrderedDict[int, OpenRecord]()
@@ -133,6 +135,8 @@ class CallQueue(ABC):
         self._running: dict[Call, OpenRecord] = {}
         self._answered: list[OpenRecord] = []
         """The records that have got results, or are done, since the last emission."""
+        self._groups: dict[int, list[OpenRecord]] = {}
+        """The records of each group, if it keeps groups."""
         self._sources: dict[int, SourceMessage] = {}
         """The source messages of its records, by the `id` of each message."""
         self._next_number = 0
@@ -231,11 +235,17 @@ class CallQueue(ABC):
             for index in reversed(range(len(rows))):  # A late record may name a later time.
                 time_ms = min(time_ms, rows[index][4])
                 holds_ms[index] = max(time_ms, self._time_ms)
-        group, now_s = self._next_number, self._pool.now_s()
+        groups, now_s = dict[Hashable, int](), self._pool.now_s()
         return [
-            self._append(row, group, hold_ms, now_s)
+            self._append(row, self._group_of(row, groups), hold_ms, now_s)
             for row, hold_ms in zip(rows, holds_ms, strict=True)
         ]
+
+    def _group_of(self, row: Record, groups: dict[Hashable, int]) -> int:
+        """The group of the next record. `groups`: by cause, those of its batch so far."""
+        if not self.rules.keeps_groups or row[3] is None:
+            return self._next_number
+        return groups.setdefault(self._tools.ids.counted_cause(row[3]), self._next_number)
 
     def _append(self, row: Record, group: int, hold_ms: int, now_s: float) -> OpenRecord:
         number, message, tools = self._next_number, source_message(row[3]), self._tools
@@ -256,6 +266,8 @@ class CallQueue(ABC):
             self.caller.release_all()
         self.records[record.number] = record
         self._size_bytes += record.size_bytes
+        if self.rules.keeps_groups:
+            self._groups.setdefault(record.group, []).append(record)
         if message is None:
             return
         if (source := self._sources.get(id(message))) is None:
@@ -269,6 +281,10 @@ class CallQueue(ABC):
         del self.records[record.number]
         self.log.delete(record.number)
         self._size_bytes -= record.size_bytes
+        if self.rules.keeps_groups:
+            self._groups[record.group].remove(record)
+            if not self._groups[record.group]:
+                del self._groups[record.group]
         if (source := record.source) is None:
             return
         source.record_count -= 1
@@ -329,8 +345,14 @@ class CallQueue(ABC):
         answered, self._answered = self._answered, []
         if not answered:
             return
-        if self.rules.keeps_order or self.rules.keeps_groups:
+        if self.rules.keeps_order:
             answered = self._done_at_front()
+        elif self.rules.keeps_groups:
+            groups = (
+                self._groups.get(number, ())
+                for number in dict.fromkeys(record.group for record in answered)
+            )
+            answered = [record for group in groups if _are_done(group) for record in group]
         results: list[Record] = []
         for record in answered:
             results += record.results
@@ -346,14 +368,34 @@ class CallQueue(ABC):
             self._tools.then(results)
 
     def _done_at_front(self) -> list[OpenRecord]:
+        """The first records, as far as they are done, and leave no group in part."""
         done: list[OpenRecord] = []
+        count, last_number = 0, -1
         for record in self.records.values():
             if not record.is_done:
-                while self.rules.keeps_groups and done and done[-1].group == record.group:
-                    done.pop()
                 break
             done.append(record)
-        return done
+            if self.rules.keeps_groups:
+                last_number = max(last_number, self._groups[record.group][-1].number)
+            if record.number >= last_number:
+                count = len(done)
+        return done[:count]
+
+    def drop(self, records: Sequence[OpenRecord]) -> None:
+        """Remove records with their results, and cancel their calls."""
+        dropped = set(records)
+        calls = [call for call, record in self._running.items() if record in dropped]
+        self._cancel(calls)
+        self.caller.released_bytes += sum(call.result_bytes for call in calls)
+        for record in records:
+            self.caller.released_bytes += record.result_bytes
+            self._remove(record)
+        self._tools.counts["dropped"] += len(records)
+        self._answered = [
+            record
+            for record in self.records.values()
+            if record.is_done or record.results or record.sends
+        ]
 
     # Commits
 
@@ -465,3 +507,8 @@ class CallQueue(ABC):
             call.reports_end = False
             del self._running[call]
         self._pool.cancel(latest_first)
+
+
+def _are_done(records: Sequence[OpenRecord]) -> bool:
+    """Calls tend to end in their order, so the last record is looked at first."""
+    return all(record.is_done for record in reversed(records))

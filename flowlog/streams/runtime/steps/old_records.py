@@ -8,10 +8,12 @@ where the era may matter, and the reader takes it off. A record without the head
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
 from flowlog.streams.ports import OutRow
 from flowlog.streams.runtime.results.outputs import SentBy
 from flowlog.streams.stored.erased_keys import ErasedKeys
@@ -19,7 +21,10 @@ from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.key_lineage import rekeyed_for_sinks, stream_sinks
 
+log: Final = logging.getLogger("flowlog.streams.erasure")
+
 ERA_HEADER: Final = "flowlog.era"
+_NOT_CALLED: Final = "no calls are made for %d events of erased keys in %s"
 
 
 class EraMessage:
@@ -64,6 +69,23 @@ class OldRecords:
         self._erased, self._topology = erased, topology
         self._commands = {aggregate.commands for aggregate in topology.aggregate_topics()}
         self._writers = {topic.name: node for node, topic in sub_topology.destinations.items()}
+        self._input = sub_topology.sources[0].topic.name
+        self.aggregate = topology.outboxes.get(self._input, "")
+        """The name of the aggregate whose outbox the task reads; "" if it reads none."""
+
+    def without_old_events(self, messages: Sequence[Any]) -> Sequence[Any]:
+        """The messages of an outbox, except the events that the aggregate has erased since."""
+        if not (keys := self._erased.by_store.get(self.aggregate)):
+            return messages
+        era_of = self._erased.era_of
+        kept = tuple(
+            message
+            for message in messages
+            if (erased := keys.get(message.key())) is None or era_of(message) >= erased.number
+        )
+        if len(kept) < len(messages):
+            log.warning(_NOT_CALLED, len(messages) - len(kept), self._input, extra=RARELY)
+        return kept
 
     def without_old(self, node: Node, rows: list[Any], side: int) -> list[Any]:
         """Return the rows that a step may take, leaving out the old records of erased keys."""
@@ -109,6 +131,18 @@ class OldRecords:
             # A call that ends now was made for an old record. Its command would bring the key back.
             erased_key = request.tables.get(self._aggregates[topic])
             rows[:] = [row for row in rows if row[0] != erased_key or type(row[4]) is not SentBy]
+        if topic in self._commands and self.aggregate:
+            # So would that of a call for any event from before the erasure, however late it ends.
+            keys, era_of = (
+                self._erased.by_store.get(self._aggregates[topic], {}),
+                self._erased.era_of,
+            )
+            rows[:] = [
+                row
+                for row in rows
+                if (erased := keys.get(row[0] or b"")) is None
+                or era_of(row[4].message) >= erased.number
+            ]
         self._add_eras(topic, rows)
 
     @cached_property
@@ -138,6 +172,7 @@ class OldRecords:
         takes_all = (
             writer.window_bytes
             or reader.channels
+            or writer.is_outbox
             or writer.name in self._rekeyed
             or any(not written.node.carries_rows for written in later)
         )

@@ -30,10 +30,12 @@ from flowlog.streams.operators.operator import Table
 from flowlog.streams.operators.steps.cron_clock import CronClock
 from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.progress.waits import Lateness
+from flowlog.streams.runtime.results.cause_writer import CauseWriter
 from flowlog.streams.runtime.results.counters import Tally, TaskCounts
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.runtime.results.missed_rows import MissedRows
 from flowlog.streams.runtime.results.newer_rows import NewerRows
+from flowlog.streams.runtime.results.output_metadata import OutputMetadata
 from flowlog.streams.runtime.results.parcel_writer import ParcelWriter
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.runtime.results.unreported import Unreported
@@ -159,7 +161,14 @@ class Pipeline:
         """Its async steps. Their waiting records hold back the time of the steps behind them."""
         self.old_records = OldRecords(around.erased, topology, sub_topology)
         """The filter for records from before the erasure of their key."""
-        self.outputs.before_send = self.old_records.before_send
+        self._causes = CauseWriter(sub_topology)
+        self.outputs.filters += (
+            self._causes.before_send,
+            self.old_records.before_send,
+            OutputMetadata(topology, sub_topology).before_send,
+        )
+        self.has_event_ids = True
+        """Whether `ctx.id` goes by the event for the events that its aggregate decides; see `jobs.outboxes`."""
         self.writer.failures.is_erased = self.old_records.is_old_failure
         stores_on = (node for node in sub_topology.stores if node not in topology.off)
         self.unreported = Unreported(
@@ -318,6 +327,8 @@ class Pipeline:
         """Process messages of a topic. The steps in `calls.held` wait for `process_stages`."""
         run = self._runs[topic]
         self.tally.topics[topic] += len(messages)
+        if self.old_records.aggregate:
+            messages = self.old_records.without_old_events(messages)
         if topic in self._one_by_one:
             for message in messages:
                 run((message,))
@@ -460,6 +471,7 @@ class Pipeline:
         self._around.counters.commit(self.id, self.tally)
         for ids in self._ids.values():
             ids.committed()
+        self._causes.committed()
         if self.writer.traces is not None:
             self.writer.traces.committed()
 
@@ -504,7 +516,7 @@ class Pipeline:
     @property
     def numbers_ids(self) -> bool:
         """Whether a step numbers the records that come from one message, for `ctx.id`."""
-        return any(ids.is_numbered for ids in self._ids.values())
+        return bool(self._causes.topics) or any(ids.is_numbered for ids in self._ids.values())
 
     def command_senders(self) -> list[str]:
         """The steps that have sent commands which a reset would make them send again."""
@@ -512,7 +524,8 @@ class Pipeline:
 
     def _ids_of(self, step: Node) -> RecordIds:
         if step not in self._ids:
-            self._ids[step] = RecordIds(self._around.topology.app, step)
+            around = self._around
+            self._ids[step] = RecordIds(around.topology.app, step, is_replaying=not around.is_live)
         return self._ids[step]
 
     def _async_stage(self, node: MapNode) -> TaskStage:

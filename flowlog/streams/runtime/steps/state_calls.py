@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, Final
 
 from flowlog.streams.operators.rows import Record
@@ -75,11 +75,12 @@ class StateCalls(CallQueue):
         if self._timers is None:
             self._start(self._add(rows, now_ms + self._delay_ms))
             return
-        group, now_s = self._next_number, self._pool.now_s()
+        groups, now_s = dict[Hashable, int](), self._pool.now_s()
         for key, values, timestamp_ms, message, stream_time_ms, headers in rows:
             time_ms = min(stream_time_ms, now_ms)
-            self._wake_keys(time_ms, group)
+            self._wake_keys(time_ms)
             row = key, values, timestamp_ms, message, time_ms, headers
+            group = self._group_of(row, groups)
             self._start([self._append(row, group, self._woken_ms + self._delay_ms, now_s)])
 
     def advance(self, now_ms: int) -> None:
@@ -88,7 +89,7 @@ class StateCalls(CallQueue):
         self._note_time(now_ms + self._delay_ms)
         self._set_waiting(False)
         while True:
-            is_woken = self._wake_keys(now_ms, self._next_number)
+            is_woken = self._wake_keys(now_ms)
             self._serve_keys()
             if self._must_wait and self._running:
                 break  # What it emits must reach the next stages, and those get no turn now.
@@ -106,7 +107,7 @@ class StateCalls(CallQueue):
                 break
             turns = self._turns.get(due[0])
             if not turns or turns[-1].wall_ms < due[1]:
-                self._add_turn(due[0], now_ms, self._next_number).wall_ms = until_ms
+                self._add_turn(due[0], now_ms).wall_ms = until_ms
                 count += 1
         return count
 
@@ -119,6 +120,13 @@ class StateCalls(CallQueue):
     @property
     def has_news(self) -> bool:
         return super().has_news or bool(self._free_keys)
+
+    def drop(self, records: Sequence[OpenRecord]) -> None:
+        """Remove records, and free their keys. No other record of those keys may wait."""
+        super().drop(records)
+        for record in records:
+            self._turns.pop(record.row[0], None)
+        self._free_keys = deque(key for key in self._free_keys if key in self._turns)
 
     # Turns
 
@@ -138,16 +146,16 @@ class StateCalls(CallQueue):
                 self._free_keys.append(key)
             self._turns[key].append(record)
 
-    def _add_turn(self, key: bytes, now_ms: int, group: int) -> OpenRecord:
+    def _add_turn(self, key: bytes, now_ms: int) -> OpenRecord:
         """Queue a turn in which only timers fire."""
         hold_ms = self._woken_ms + self._delay_ms if self._timers else self._time_ms
         row = key, (None,), max(0, now_ms), None, now_ms, None
-        turn = self._append(row, group, hold_ms, self._pool.now_s())
+        turn = self._append(row, self._next_number, hold_ms, self._pool.now_s())
         turn.is_called = True
         self._start([turn])
         return turn
 
-    def _wake_keys(self, now_ms: int, group: int) -> bool:
+    def _wake_keys(self, now_ms: int) -> bool:
         """Give the timers up to this time a turn. Returns False if the queue was full before that."""
         if self._timers is None:
             return True
@@ -162,7 +170,7 @@ class StateCalls(CallQueue):
             key, at_ms = due
             self._woken_ms = max(self._woken_ms, at_ms - 1)
             if key not in self._turns or self._turns[key][-1].row[4] < at_ms:
-                self._add_turn(key, now_ms, group)
+                self._add_turn(key, now_ms)
         return False
 
     def _serve_keys(self) -> None:
@@ -210,7 +218,7 @@ class StateCalls(CallQueue):
         if (timer := self._timers.first_of(key, until_ms)) is None:
             return None
         if is_last and timer.at_ms > now_ms:  # Else a timer that repeats might never let it end.
-            self._add_turn(key, until_ms, self._next_number)
+            self._add_turn(key, until_ms)
         return timer.firing_at(max(now_ms, self._reached_ms(timer, until_ms)))
 
     def _reached_ms(self, timer: DueTimer, until_ms: int) -> int:

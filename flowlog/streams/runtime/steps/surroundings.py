@@ -50,6 +50,8 @@ class Surroundings:
     """The topics of tables that a task reads to their end at each start, and not only at its first."""
     list_paths: Mapping[str, Collection[str]] = field(default_factory=dict)
     """By store; see `StepContext`."""
+    is_live: bool = True
+    """False while the app's version is being built beside the live one."""
     rewrites: dict[tuple[str, int], Rewrite] = field(default_factory=dict)
     """By store and partition. They outlast a rollback, which makes the tasks anew."""
     joined_newer_rows: set[str] = field(default_factory=set)

@@ -17,10 +17,16 @@ from typing import TYPE_CHECKING
 
 from flowlog.streams.progress.mark_writer import CallHold
 from flowlog.streams.runtime.calls.call_pool import CallPool
+from flowlog.streams.runtime.results.cause_writer import writes_causes
 from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.stored.positions import OpenCalls
-from flowlog.streams.topology.analysis.calls import may_go_past, needs_input_order, steps_behind
+from flowlog.streams.topology.analysis.calls import (
+    may_go_past,
+    may_share_messages,
+    needs_input_order,
+    steps_behind,
+)
 from flowlog.streams.topology.analysis.delays import input_delay_ms, is_awaited
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
@@ -86,6 +92,8 @@ class TaskCalls:
         for source in sub_topology.sources:
             if source.is_repartition and topology.is_merged_by_time(source.topic.name):
                 continue
+            if source.topic.name in topology.outboxes:  # Its steps work as in the aggregate's task.
+                continue
             if look_ahead := LookAhead(source, may_be_ahead, self._pool, pulse):
                 self.look_aheads[source.topic.name] = look_ahead
         self.held = _held_steps(sub_topology, self.stages)
@@ -93,12 +101,15 @@ class TaskCalls:
     def _rules_of(self, queue: CallQueue, *, goes_past: bool) -> QueueRules:
         node, sub_topology = queue.node, self._sub_topology
         writers = {written.node for written in sub_topology.writes}
-        later_ids = (RecordIds("", later) for later in steps_behind(sub_topology, node))
+        later = steps_behind(sub_topology, node)
+        is_counted = any(RecordIds("", step).is_numbered for step in later) or any(
+            map(writes_causes, writers & {node, *later})
+        )
         return QueueRules(
             may_go_on=lambda: goes_past and not queue.is_ahead and self.may_store(),
             may_share_messages=lambda: self.may_share_messages(),
             keeps_order=needs_input_order(node) or not (node.has_store or node.options.independent),
-            keeps_groups=any(ids.is_numbered for ids in later_ids),
+            keeps_groups=is_counted and may_share_messages(node),
             has_delayed_input=input_delay_ms(node, writers) is not None,
             needs_exact_time=node.time.affects_results or is_awaited(node),
         )
@@ -193,12 +204,15 @@ class TaskCalls:
 
     def mark_holds(self) -> dict[str, CallHold]:
         """For the repartition topics that waiting records may still reach."""
-        by_topic = {}
-        for written in self._sub_topology.writes:
-            steps = written.node, *self._calls_before.get(written.node, ())
-            if holds := [hold for step in steps if (hold := self._hold_of(step))]:
-                by_topic[written.topic.name] = CallHold(*map(min, zip(*holds, strict=True)))
-        return by_topic
+        by_topic: dict[str, list[CallHold]] = {}
+        for written in self._sub_topology.writes:  # Several may write to the gather topic.
+            for step in written.node, *self._calls_before.get(written.node, ()):
+                if hold := self._hold_of(step):
+                    by_topic.setdefault(written.topic.name, []).append(hold)
+        return {
+            topic: CallHold(*map(min, zip(*holds, strict=True)))
+            for topic, holds in by_topic.items()
+        }
 
     def _hold_of(self, step: Node) -> CallHold | None:
         if step.concurrency and self.has_stored(step):

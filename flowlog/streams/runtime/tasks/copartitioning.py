@@ -10,7 +10,7 @@ The sampled records also feed the warnings about differently spelled keys and JS
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -53,6 +53,8 @@ class PlacementCheck:
             for topic in topology.external_topics
             if topic.value_serde.format == "json"
         }
+        self._commands = {aggregate.commands for aggregate in topology.aggregate_topics()}
+        self._internal = {topic.name for topic in topology.internal_topics}
         self._of_aggregates: set[str] = set()
         for sub_topology in topology.sub_topologies:
             readers = (step for source in sub_topology.sources for step in source.node.children)
@@ -66,6 +68,17 @@ class PlacementCheck:
             self._samples |= {topic: KeySample(partition_counts[topic]) for topic in external}
             if len(sources) > 1 and (count := sub_topology.task_count(partition_counts)) > 1:
                 self._checks |= dict.fromkeys(external, CopartitionCheck(count, external, own))
+
+    def needs_partition_counts(self, topics: Collection[str], written: Collection[str]) -> bool:
+        """Whether a task that reads and writes these topics can go wrong once an input has grown.
+
+        An aggregate checks each key against the count of its state, and places its events by that
+        count. But the commands that it forwards are placed by the producer's count.
+        """
+        forwards = any(topic in written for topic in self._commands.intersection(topics))
+        return forwards or any(
+            topic not in self._of_aggregates and topic not in self._internal for topic in topics
+        )
 
     def sample_stored(self, topic: str, partition: int, store: Store) -> None:
         """Sample the table of a topic, whose rows may all be from before this start.

@@ -28,6 +28,8 @@ class Share:
 
     holds_input = False
     """Whether the task takes no input, and fires no timers."""
+    waits_for_calls = True
+    """Whether the task's async steps must finish their waiting records while it holds the input."""
     holds_time = False
     """Whether the task's stream time stands still too, so that only jobs change its stores."""
     holds_steps = False
@@ -193,6 +195,9 @@ class Shares:
 
     def _add_up(self) -> None:
         self.holds_input = any(share.holds_input for share in self.all)
+        self.waits_for_calls = any(
+            share.holds_input and share.waits_for_calls for share in self.all
+        )
         self.holds_time = any(share.holds_time for share in self.all)
         self.holds_steps = any(share.holds_steps for share in self.all)
         self.holds_handover = any(share.holds_handover for share in self.all)

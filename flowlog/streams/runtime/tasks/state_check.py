@@ -131,10 +131,24 @@ class StateCheck:
                         code="PARTITIONS_CHANGED",
                         retriable=True,
                     )
+                if self._has_other_outboxes(position):
+                    raise ClientError(
+                        f"async steps of {self._topology.app} have moved since this worker started",
+                        code="PARTITIONS_CHANGED",
+                        retriable=True,
+                    )
                 if ids_differ(position.topic_id, self._topic_ids.get(part.topic, "")):
                     raise replaced(self._topology.app, part.topic, self._cluster_option)
                 positions[part.topic] = position
         return positions
+
+    def _has_other_outboxes(self, position: TaskPosition) -> bool:
+        """Whether an aggregate's last commit writes an outbox that this worker does not, or the reverse."""
+        return any(
+            (outbox in position.sent) == (outbox in self._topology.unused_outboxes)
+            for outbox, aggregate in self._topology.outboxes.items()
+            if aggregate in position.stores
+        )
 
     def definition_of(self, positions: Iterable[TaskPosition]) -> Definition:
         """See `Start.definition`. Raises ClientError if the definition log cannot be read."""
@@ -218,9 +232,15 @@ class StateCheck:
         Raises:
             StateError: OFFSETS_MOVED, TOPIC_REPLACED, STATE_TYPE_CHANGED.
         """
-        for node in self._topology.sub_topologies[task_id.sub_topology].stores:
+        sub_topology = self._topology.sub_topologies[task_id.sub_topology]
+        is_internal = all(source.is_repartition for source in sub_topology.sources)
+        for node in sub_topology.stores:
             store = start.stores[node.name]
             read = store.position().inputs
+            if is_internal and not (
+                start.offsets or store.position().changelog_offset or _has_rows(store)
+            ):
+                continue  # The cluster has lost the task's first commits, and the store was still empty.
             moved = {topic: read[topic] for topic in start.moved if topic in read}
             self._check_offsets(node.name, moved, start.offsets)
             if node.mirrors_topic and node.name in moved:

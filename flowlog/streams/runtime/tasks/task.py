@@ -40,6 +40,7 @@ from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.analysis.calls import acts_on_new_events
 from flowlog.streams.topology.analysis.progress import plan_progress
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.segment import Segment
@@ -138,7 +139,7 @@ class Task:
             around.commits,
             buffers=self.inputs,
             steps=self.pipeline,
-            outbox=self.outputs,
+            output=self.outputs,
             next_offsets=self.next_offsets,
         )
         if around.idle_clock_ms is not None:
@@ -153,6 +154,7 @@ class Task:
         """Has the number of its next commit."""
         self._stream_topics = topology.stream_topics()
         self._has_repartitions = bool(plan.reads or plan.writes)
+        self._acts_on_new_events = bool(plan.reads) and acts_on_new_events(topology, sub_topology)
         self.pipeline.bind()
         self.shares.start(step_shares(self, around))
         self._first_rows = FirstRows(self.pipeline)
@@ -283,6 +285,14 @@ class Task:
         return self.is_dirty and not self.state.is_waiting
 
     @property
+    def needs_partition_counts(self) -> bool:
+        """Whether its work since the last commit is right only if no input has grown."""
+        has_read = self.next_offsets != self.committed_offsets
+        return has_read and self._placement_check.needs_partition_counts(
+            self.topics, self.outputs.topics
+        )
+
+    @property
     def awaits_commit(self) -> bool:
         """Whether it has work that goes on after a commit, and no sooner."""
         shares = self.shares
@@ -366,6 +376,7 @@ class Task:
             member=member,
             reads_joint_marks=self._has_repartitions,
             passes_origins=any(node.events for node in self.sub_topology.stores),
+            acts_on_new_events=self._acts_on_new_events,
             channels=tuple(self.outputs.parcels.channels) if self.outputs.parcels else (),
             **self.progress.position_fields(),
             **self.shares.position_fields(),

@@ -6,7 +6,13 @@ May its task read on while calls are unfinished, and must the results keep the i
 from __future__ import annotations
 
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.graph.walks import reachable, steps_from, steps_in_task
+from flowlog.streams.topology.graph.sends import checks_for_replay, sent_topics
+from flowlog.streams.topology.graph.walks import (
+    follows_aggregate,
+    reachable,
+    steps_from,
+    steps_in_task,
+)
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 
@@ -50,3 +56,21 @@ def may_share_messages(step: Node) -> bool:
     """Whether several of its records may come from one message, as the chunks of a document do."""
     earlier = reachable(step.parents, lambda node: () if node.emits_updates else node.parents)
     return not all(node.keeps_records_whole or node.emits_updates for node in earlier)
+
+
+def treats_replays_apart(topology: Topology, step: Node) -> bool:
+    """Whether a step may do less for a replayed event: it may send commands, or checks `ctx.is_replaying`."""
+    commands = {aggregate.commands for aggregate in topology.aggregate_topics()}
+    return any(
+        checks_for_replay(function) or not {None, *commands}.isdisjoint(sent_topics(function))
+        for function in step.senders
+    )
+
+
+def acts_on_new_events(topology: Topology, sub_topology: SubTopology) -> bool:
+    """Whether its input may be events that lead to calls or commands in any task, unless they are replayed."""
+    steps = steps_from(*(source.node for source in sub_topology.sources))
+    return any(
+        follows_aggregate(step) and (step.concurrency or treats_replays_apart(topology, step))
+        for step in steps
+    )

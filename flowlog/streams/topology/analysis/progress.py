@@ -157,6 +157,7 @@ def _written(
         loop_inputs=inputs_behind(topology, sub_topology, written),
         has_own_clock=bool(waiting_pairs(topology, sub_topology, written)),
         is_in_loop=topology.is_in_loop(name),
+        is_outbox=written.node.is_outbox,
     )
 
 

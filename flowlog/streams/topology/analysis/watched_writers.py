@@ -15,18 +15,21 @@ from flowlog.streams.topology.topology import NO_TASK, SubTopology, TaskId, Topo
 
 from .delays import is_awaited
 from .loops import inputs_behind
+from .waiting_calls import calls_beside
 
 
 class WatchedWriter(NamedTuple):
     """A task that writes a topic, its number among the writers, and the inputs that it waits for.
 
     circular: those of its inputs that are downstream of the own input that it writes.
+    calls_beside: its async steps whose results cannot reach the topic.
     """
 
     number: int
     task: TaskId
     inputs: Sequence[str]
     circular: Collection[str] = ()
+    calls_beside: Collection[str] = ()
 
 
 def watched_writers(
@@ -86,8 +89,14 @@ def _repartition_writers(
     topology: Topology, topic: str, counts: Mapping[str, int]
 ) -> list[WatchedWriter]:
     inputs = writer_inputs(topology, topic)
+    beside = {part.number: calls_beside(part, topic) for part in topology.writers_of(topic)}
     return [
-        WatchedWriter(number, task, _read_by(task, inputs[task.sub_topology], counts))
+        WatchedWriter(
+            number,
+            task,
+            _read_by(task, inputs[task.sub_topology], counts),
+            calls_beside=beside[task.sub_topology],
+        )
         for number, task in enumerate(topology.writer_tasks(topic, counts))
         if task != NO_TASK
     ]
@@ -102,10 +111,11 @@ def _own_input_writers(
         if topic not in own_inputs[part.number]:
             continue
         circular = _topics_behind(topology, topic, own_inputs)
+        beside = calls_beside(part, topic)
         for partition in range(part.task_count(counts)):
             task = TaskId(part.number, partition)
             inputs = _read_by(task, part.topics, counts)
-            writers.append(WatchedWriter(len(writers), task, inputs, circular))
+            writers.append(WatchedWriter(len(writers), task, inputs, circular, beside))
     return writers
 
 

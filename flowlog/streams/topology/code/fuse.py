@@ -24,7 +24,7 @@ from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.signatures import Form
 from flowlog.streams.operators.blocks import is_block
-from flowlog.streams.operators.event_sourcing.command_records import is_replayed
+from flowlog.streams.operators.event_sourcing.command_records import CAUSE, is_replayed
 from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.arrays import with_arrays_as_lists
@@ -55,6 +55,7 @@ from flowlog.streams.topology.graph.nodes import (
     MergeNode,
     Node,
     OperatorNode,
+    OutboxNode,
     SinkNode,
     SourceNode,
     SubscribeNode,
@@ -65,7 +66,12 @@ from flowlog.streams.topology.graph.nodes.changes import ChangeStepNode
 from flowlog.streams.topology.graph.sink_rows import migrated_headers
 from flowlog.streams.topology.graph.table_rows import regrouper, subscriber
 from flowlog.streams.topology.graph.topics import Topic, carrier_of, subclass_watch
-from flowlog.streams.topology.graph.walks import has_state, leads_to_state
+from flowlog.streams.topology.graph.walks import (
+    filtered_aggregate,
+    follows_aggregate,
+    has_state,
+    leads_to_state,
+)
 from flowlog.streams.topology.segment import UNREAD, InputNames, Segment
 from flowlog.streams.windows.kinds import HoppingWindow
 
@@ -203,6 +209,9 @@ class Fuser(TimeWriter):
                 self._open("if headers:")
                 self._line("late_at, headers = time_in(headers, stream_time)")
                 self._close()
+            if is_repartition and any(map(follows_aggregate, source.children)):
+                kept = f"[header for header in headers if header[0] != {CAUSE!r}]"
+                self._line(f"if headers: headers = {kept} or None")
             if route and (grace_ms := grace_behind_ms(source)) is not None:
                 self._late_at = "late_at"  # What was late in its partition of the input stays late.
                 self._line("late_at = getattr(message, 'router_ms', -1)")
@@ -335,7 +344,7 @@ class Fuser(TimeWriter):
             is_shared = cursor.is_shared or not all(map(_only_counts, later))
             # A record that fails in one branch still goes to the others.
             with self._on_exception(self._fail if later else None):
-                if node.events and self.skips_old_events and not has_state(child):
+                if self.skips_old_events and _ends_old_events(node, child):
                     self._open(f"if not {self._constant('is_replayed', is_replayed)}(message):")
                 self._child(child, replace(cursor, is_shared=is_shared))
 
@@ -364,7 +373,7 @@ class Fuser(TimeWriter):
                 self._map(child, cursor)
             case FilterNode():
                 self._filter(child, cursor)
-            case MergeNode():
+            case MergeNode() | OutboxNode():
                 self._children(child, replace(cursor, key_serde=child.key_serde))
             case JoinInputNode():
                 self._join_input(child, cursor)
@@ -878,6 +887,11 @@ class Fuser(TimeWriter):
 def _answers_for(sink: SinkNode) -> Node:
     """The step whose error policy applies to a sink: for a partitioner, the one that writes."""
     return sink if sink.topic.partitioner is None else sink.parents[0]
+
+
+def _ends_old_events(node: Node, child: Node) -> bool:
+    """Whether a branch of an aggregate's events that leads to no state begins with the child."""
+    return filtered_aggregate(node) is not None and has_state(node) and not has_state(child)
 
 
 def _is_grouped_by_hops(node: TableKeyNode) -> bool:

@@ -14,6 +14,8 @@ HELD_SUFFIX: Final = "-flowlog-held"
 """Of the store with the rows that a view has yet to publish."""
 INBOX: Final = "flowlog-views"
 """The first step of the views' task, after which the gather topic is named too."""
+OUTBOX_SUFFIX: Final = "-flowlog-outbox"
+"""Of the step that writes an aggregate's events for an async step."""
 WALL_TIMERS_SUFFIX: Final = "-wall-timers"
 CRON_SUFFIX: Final = "-cron"
 ROUTED_SUFFIX: Final = "-flowlog-routed-repartition"
@@ -65,6 +67,11 @@ def repartition_topic(app: str, name: str) -> str:
 def gather_topic(app: str) -> str:
     """The repartition topic through which all gathered views get their input."""
     return repartition_topic(app, INBOX)
+
+
+def is_outbox_topic(topic: str) -> bool:
+    """Whether it is a repartition topic with an aggregate's events for an async step."""
+    return topic.endswith(f"{OUTBOX_SUFFIX}-repartition")
 
 
 def serves_gathering(store: str) -> bool:

@@ -1,7 +1,7 @@
 """Finds the topics that a function writes with `ctx.send` and `ctx.execute`, by reading its source.
 
 `flowlog topology` shows them, `app.caught_up` follows them, and a dead letter notes whether its
-step may send commands.
+step may send commands. The same reading finds out whether a function checks `ctx.is_replaying`.
 """
 
 from __future__ import annotations
@@ -11,15 +11,27 @@ import inspect
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from types import FunctionType
-from typing import Any
+from typing import Any, Final
 
 from flowlog.streams.functions.signatures import signature_of
 
 from .topics import Topic
 
+_REPLAY_CHECK: Final = "ctx.is_replaying?"
+"""Stands among the topics, none of which can have this name, for a use of that attribute."""
+
 
 def sent_topics(function: Callable[..., Any]) -> Iterator[str | None]:
     """The names of the topics; None for each that only the running function knows."""
+    return (use for use in _uses_of_context(function) if use != _REPLAY_CHECK)
+
+
+def checks_for_replay(function: Callable[..., Any]) -> bool:
+    """Whether it reads `ctx.is_replaying`. If that is unknown, `sent_topics` has a None."""
+    return _REPLAY_CHECK in _uses_of_context(function)
+
+
+def _uses_of_context(function: Callable[..., Any]) -> Iterator[str | None]:
     parameters = signature_of(function).parameters.values()
     contexts = [parameter.name for parameter in parameters if "Ctx" in str(parameter.annotation)]
     return _sent_by(function, contexts[0], ()) if contexts else iter([None])
@@ -43,6 +55,8 @@ def _sent_by(function: Any, context: str, callers: Collection[Any]) -> Iterator[
         parent = parents[use]
         call = parents[parent] if isinstance(parent, ast.Attribute | ast.keyword) else parent
         if isinstance(parent, ast.Attribute) and parent.attr not in ("send", "execute"):
+            if parent.attr == "is_replaying":
+                yield _REPLAY_CHECK
             continue
         if not isinstance(call, ast.Call):
             yield None

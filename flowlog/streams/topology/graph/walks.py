@@ -46,8 +46,11 @@ def with_side_stores(nodes: Iterable[Node]) -> Iterator[Node]:
 
 
 def leads_to_state(node: Node) -> bool:
-    """Whether records get from here to a store without being rekeyed in between."""
-    if node.has_store or node.tables_read:
+    """Whether records get from here to a store without being rekeyed in between.
+
+    Only such a step reads the repartition topic of its parent. So does any step behind an outbox.
+    """
+    if node.has_store or node.tables_read or any(parent.is_outbox for parent in node.parents):
         return True
     return not node.changes_key and any(map(leads_to_state, node.children))
 
@@ -57,10 +60,22 @@ def has_state(node: Node) -> bool:
     return node.has_store or any(map(has_state, node.children))
 
 
+def filtered_aggregate(step: Node) -> Node | None:
+    """The aggregate whose events the step emits, if it is that aggregate or has at most filtered them."""
+    while step.is_filter or step.is_outbox:
+        step = step.parents[0]
+    return step if step.events else None
+
+
+def follows_aggregate(step: Node) -> bool:
+    """Whether its records may come from an aggregate's events, through any steps and topics of the app."""
+    return any(parent.events or follows_aggregate(parent) for parent in step.parents)
+
+
 def skips_old_events(step: Node) -> bool:
     """Whether it is on a branch of an aggregate's events that leads to no state."""
     return not has_state(step) and any(
-        parent.events or skips_old_events(parent) for parent in step.parents
+        filtered_aggregate(parent) or skips_old_events(parent) for parent in step.parents
     )
 
 

@@ -55,6 +55,7 @@ def _definition(node: Node) -> Iterator[str]:
         for candidate in (function, *(cell.cell_contents for cell in cells), *code.options):
             if isinstance(candidate, FunctionType):
                 yield code_text(candidate.__code__)
+    yield from code.chosen
     for parent in node.parents:
         if parent.decodes_stream or parent.has_store:
             yield parent.name

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from flowlog.streams.connectors.corrections import CorrectedSource
 from flowlog.streams.topology.graph.connectors import DeclaredConnector
-from flowlog.streams.topology.graph.names import serves_gathering
+from flowlog.streams.topology.graph.names import OUTBOX_SUFFIX, serves_gathering
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.topology import Topology, all_steps
@@ -54,7 +54,8 @@ class StepDigests:
 
     def __init__(self, topology: Topology) -> None:
         stores = [node for _, node in topology.stores()]
-        nodes = dict.fromkeys([*all_steps(topology), *stores, *topology.global_tables])
+        steps = [step for step in all_steps(topology) if not step.name.endswith(OUTBOX_SUFFIX)]
+        nodes = dict.fromkeys([*steps, *stores, *topology.global_tables])
         digest_of = partial(ValueDigest, OwnCode(nodes))
         self._steps = {node: digest_of(_description(node)) for node in nodes}
         by_part: dict[str, list[ValueDigest]] = defaultdict(list)
@@ -109,6 +110,7 @@ def _description(node: Node) -> object:
         for field in fields(node)
         if field.name not in _NOT_RESULTS
     }
+    own["parents"] = [parent.parents[0] if parent.is_outbox else parent for parent in node.parents]
     if node.in_view is not None:
         own = {name: own[name] for name in _VIEW_FIELDS}
     return (

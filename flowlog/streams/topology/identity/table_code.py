@@ -210,7 +210,7 @@ class _TableSearch:
             search.texts[role].add(search.add_given(function))
         is_generated = step.folding is not None and step.folding.aggregation is not None
         given = [code.key_of, *code.options, *(() if is_generated else (code.function, code.undo))]
-        return ",".join(filter(None, map(search.add_given, given)))
+        return ",".join(filter(None, [*map(search.add_given, given), *code.chosen]))
 
     def _resources_of(self, step: Node) -> Iterator[DeclaredResource]:
         resources = {resource.name: resource for resource in self._topology.resources}

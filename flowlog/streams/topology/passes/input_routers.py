@@ -61,7 +61,7 @@ def with_placement(topology: Topology, placement: Placement) -> Topology:
             continue
         _check_partitioners(topology.app, part, placement)
         routes |= {name: routed_topic(topology.app, name) for name in sorted(names)}
-        parts[part.number] = _behind_routers(part, routes)
+        parts[part.number] = _behind_routers(part, routes, keeps_delays=placement.keeps_delays)
         for source in part.sources:
             if source.topic.name in names:
                 parts.append(_router(topology, source, placement, len(parts)))
@@ -108,7 +108,9 @@ def _check_partitioners(app: str, part: SubTopology, placement: Placement) -> No
         )
 
 
-def _behind_routers(part: SubTopology, routes: dict[str, str]) -> SubTopology:
+def _behind_routers(
+    part: SubTopology, routes: dict[str, str], *, keeps_delays: bool
+) -> SubTopology:
     """Its code is generated again, because marks now move its time."""
     written, sources = part.destinations, []
     for source in part.sources:
@@ -125,6 +127,9 @@ def _behind_routers(part: SubTopology, routes: dict[str, str]) -> SubTopology:
                 source = replace(source, is_repartition=True, route=route)
         sources.append(source)
     stages = tuple(compile_stage(stage.node, written, has_marks=True) for stage in part.stages)
+    if keeps_delays:
+        pairs = zip(stages, part.stages, strict=True)
+        stages = tuple(replace(stage, delay_ms=before.delay_ms) for stage, before in pairs)
     return replace(part, sources=tuple(sources), stages=stages)
 
 

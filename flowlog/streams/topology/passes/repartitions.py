@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+import logging
+from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.serdes.round_trip import with_round_trips
@@ -18,6 +19,14 @@ from flowlog.streams.topology.graph.walks import (
 
 from .compilation import Compilation
 
+log: Final = logging.getLogger("flowlog.streams.topology")
+
+_NO_TOPIC: Final = (
+    "repartition(name=%r) makes no topic, because no table, join or step with fl.State needs its"
+    " partitions. So the next step runs in the same task as the one before. Remove it; or, to give that"
+    " step tasks of its own, write the records to a topic with .to(topic), and let it read the topic"
+)
+
 
 def add_repartitions(app: Compilation) -> None:
     """Give each step that changes the key before a store a repartition topic."""
@@ -26,6 +35,15 @@ def add_repartitions(app: Compilation) -> None:
             continue
         if step.changes_key and any(map(leads_to_state, step.children)):
             app.repartitions[step] = repartition_of(app.topology.app, step)
+
+
+def warn_of_unused_repartitions(app: Compilation) -> None:
+    """Warn of each `.repartition()` that gets no topic."""
+    if app.needless_repartitions:
+        return  # The app has been compiled before, and has had its warnings.
+    for step in app.steps:
+        if step.kind == "repartition" and not any(map(leads_to_state, step.children)):
+            log.warning(_NO_TOPIC, step.name)
 
 
 def repartition_of(app: str, node: Node) -> Topic[Any, Any]:

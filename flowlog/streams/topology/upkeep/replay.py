@@ -13,7 +13,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.code.switched_off import PartialFuser
 from flowlog.streams.topology.code.writer import Cursor
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.graph.sends import sent_topics
+from flowlog.streams.topology.graph.sends import checks_for_replay, sent_topics
 from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import SubTopology, Topology
@@ -68,7 +68,7 @@ def steps_done(
     def owed(node: Node) -> frozenset[bool]:
         """For each effect of this step and the later ones, whether it is still missing."""
         own = {node.name not in counted} if node.has_store else set()
-        if may_send(node) or not (node.children or node.has_store):
+        if _has_effects(node) or not (node.children or node.has_store):
             own.add(not has_results)
         # A table's outputs follow its rows, and each switch corrects them.
         return frozenset(own).union(*map(owed, () if node.folding else node.children))
@@ -83,7 +83,7 @@ def steps_done(
                 node.buffers
                 or node.is_side
                 or node in readers.values()
-                or (may_send(node) and has_results)
+                or (_has_effects(node) and has_results)
             ):
                 return None
             reader = readers.get(node)
@@ -99,6 +99,12 @@ def steps_done(
 def may_send(node: Node) -> bool:
     """Whether a step may call `ctx.send` or `ctx.execute`."""
     return any(list(sent_topics(function)) for function in node.senders)
+
+
+@lru_cache(maxsize=256)
+def _has_effects(node: Node) -> bool:
+    """Whether a step may do something beside returning results, and leaves that out in a rebuild."""
+    return may_send(node) or any(map(checks_for_replay, node.senders))
 
 
 def replay_segment(

@@ -96,7 +96,9 @@ class DirectInput(ClusterInput):
         super().__init__(cluster, protocol, terms, stop)
         self.membership: Identity | None = None
         """The member's identity at the last assignment; see `GroupReader.membership`."""
-        self._fetcher = Fetcher(cluster.settings, timeout_s=SILENT_BROKER_MS / 1000)
+        self._fetcher = Fetcher(
+            cluster.settings, timeout_s=SILENT_BROKER_MS / 1000, unhurried=terms.unhurried
+        )
         brokers = self._fetcher.brokers
         self._coordinator = Coordinator(brokers, self._group, brokers.pump)
         self._member = self._new_member(cluster)

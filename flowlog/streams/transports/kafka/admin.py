@@ -7,14 +7,16 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from typing import TypeVar
 
+from flowlog.acls import Operation, Resource
 from flowlog.base.background import in_background
 from flowlog.client import groups, offsets, reach, topics
+from flowlog.client.access.people import authorized_operations
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.committed import committed_entries
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings, settings_of
 from flowlog.client.direct.brokers import GROUP, TRANSACTION, CoordinatorOf
-from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
+from flowlog.client.errors import GROUP_NOT_FOUND, ClientError, is_transient
 from flowlog.client.groups import GroupDetail
 from flowlog.client.offsets import Partition
 from flowlog.client.producing import RecordWriter
@@ -83,6 +85,15 @@ class KafkaAdmin(ClusterLogs, Admin):
 
     def refuse_hidden(self, names: Collection[str]) -> None:
         self._cluster.refuse_hidden(names)
+
+    def may_read_and_write(self, name: str) -> bool:
+        try:
+            bits = authorized_operations(self._cluster.wire, Resource.TOPIC, [name])[name]
+        except ClientError as error:
+            if is_transient(error):
+                raise
+            return True
+        return bits < 0 or all(bits >> needed & 1 for needed in (Operation.READ, Operation.WRITE))
 
     def topic_settings(self, name: str) -> Mapping[str, str]:
         return settings_of(self._cluster, name)

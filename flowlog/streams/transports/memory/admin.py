@@ -70,6 +70,9 @@ class MemoryAdmin(Admin):
     def refuse_hidden(self, names: Collection[str]) -> None:
         """Refuse nothing: a cluster in memory has no ACLs."""
 
+    def may_read_and_write(self, name: str) -> bool:
+        return True
+
     def partition_counts(self) -> dict[str, int]:
         return self._cluster.partition_counts()
 

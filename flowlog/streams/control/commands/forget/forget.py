@@ -10,7 +10,7 @@ from flowlog.streams.control.commands.driver import PlannedCommand
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.logs.erasure_log import ErasureLog, input_ends, partitions_behind
 from flowlog.streams.control.logs.placement_log import as_placed
-from flowlog.streams.control.logs.stored_views import with_view_plans
+from flowlog.streams.control.logs.stored_views import with_stored_plans
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
 from flowlog.streams.control.resources.letters import drop_erased_letters
 from flowlog.streams.control.waiting import Pause, Report, wait_for_workers
@@ -25,6 +25,7 @@ from flowlog.streams.topology.topology import Topology
 
 from .forget_plan import ForgetPlan
 from .forget_remains import list_remains
+from .prevented_calls import list_prevented_calls
 
 
 def prepare_forget(
@@ -35,7 +36,7 @@ def prepare_forget(
     Applying it waits until all tasks have committed their deletes, and returns the number of
     letters that it dropped.
     """
-    topology = with_view_plans(admin, topology)
+    topology = with_stored_plans(admin, topology)
 
     def apply(plan: ForgetPlan) -> int:
         request = _checked(admin, topology, plan.request)
@@ -63,7 +64,8 @@ def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetP
         StateError: CANNOT_FORGET, or the code is not the live version's.
     """
     request = _checked(admin, topology, plan.request)
-    inventory = take_inventory(admin, topology.app, as_placed(admin, topology))
+    placed = as_placed(admin, topology)
+    inventory = take_inventory(admin, topology.app, placed)
     for difference in _differences(topology, inventory, request):
         raise StateError(
             f"the workers of {topology.app} {difference}",
@@ -73,7 +75,8 @@ def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetP
     remains = list_remains(
         admin, topology, request, _inputs(admin, topology), inventory.unused_topics
     )
-    return ForgetPlan(request, (*plan.steps, *remains))
+    calls = list_prevented_calls(admin, placed, request, inventory)
+    return ForgetPlan(request, (*plan.steps, *calls, *remains))
 
 
 def _waits_for(admin: Admin, topology: Topology, log: ErasureLog, request: Erasure) -> str:

@@ -113,7 +113,7 @@ def _topics(
             yield (
                 "events",
                 topic,
-                f"for ever: the key, times, command ids and encrypted values{plain}",
+                f"for ever: the key, times, ids, and encrypted values and metadata{plain}",
             )
         elif kind == "sink topic":
             sink = next(sink for sink in sinks if sink.topic.name == topic)

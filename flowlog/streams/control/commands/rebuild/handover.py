@@ -30,6 +30,7 @@ class VersionProgress:
     own: the topics that its workers write for themselves: repartition topics, events, outcomes.
     commands: the topics that a version being built does not read.
     clock_ms: the latest `TaskPosition.clock_ms`.
+    calling: the async steps in which records wait.
     """
 
     offsets: Mapping[Partition, int] = field(default_factory=dict)
@@ -39,6 +40,7 @@ class VersionProgress:
     own: frozenset[str] = frozenset()
     commands: frozenset[str] = frozenset()
     clock_ms: int = 0
+    calling: frozenset[str] = frozenset()
 
     def has_read(self, goal: Mapping[Partition, int]) -> bool:
         """Whether these offsets are reached."""
@@ -220,7 +222,7 @@ def progress_of(
     offsets = {part: 0 for member in description.members for part in member.partitions}
     finished: dict[Partition, int] = {}
     times: dict[Partition, int] = {}
-    clock_ms = 0
+    clock_ms, calling = 0, set[str]()
     own = {topic for aggregate in aggregates for topic in (aggregate.events, aggregate.outcomes)}
     for entry in admin.commits(group):
         part = Partition(entry.topic, entry.partition)
@@ -232,6 +234,7 @@ def progress_of(
             finished[part] = 0 if position.unreported else position.finished
             times[part] = position.stream_time_ms
             own.update(position.sent)
+            calling.update(step for step, calls in position.calls.items() if calls.has_records)
             clock_ms = max(clock_ms, position.clock_ms)
     return VersionProgress(
         offsets,
@@ -241,4 +244,5 @@ def progress_of(
         frozenset(own),
         frozenset(aggregate.commands for aggregate in aggregates),
         clock_ms,
+        frozenset(calling),
     )

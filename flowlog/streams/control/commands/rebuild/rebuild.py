@@ -27,7 +27,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from flowlog.base.backoff import Backoff
-from flowlog.base.text_values import plural
+from flowlog.base.text_values import listed, plural
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
@@ -515,9 +515,13 @@ class Rebuild:
             return f"version {versions.live} has no active worker: it needs one to finish its work"
         left = now.new.behind(now.goal(versions.followed))
         live_left = now.live.behind(now.live.ends)
+        calls = (
+            f", and for its calls of {listed(sorted(now.live.calling))}" if now.live.calling else ""
+        )
         return (
             f"version {self.version} has {left:,} records to read; the switch also waits for"
             f" version {versions.live}, which has {live_left:,}, counting those in open transactions"
+            + calls
         )
 
     def _topics_read_by(self, app: str) -> set[str]:

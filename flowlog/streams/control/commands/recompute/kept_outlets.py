@@ -14,7 +14,7 @@ from hashlib import sha256
 from flowlog.client.bounded import BoundedReader, skip_deleted, stable_ranges
 from flowlog.client.offsets import OffsetRange
 from flowlog.streams.connectors.clearing import ClearableSink
-from flowlog.streams.control.planning.rebuild_plan import calling_steps
+from flowlog.streams.control.planning.repeated_calls import calling_steps
 from flowlog.streams.control.resources.letters import open_letters
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.kept_results import KeptResults

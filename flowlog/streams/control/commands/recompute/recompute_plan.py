@@ -17,7 +17,7 @@ from flowlog.streams.control.checks.state_changes import event_problems
 from flowlog.streams.control.commands.reset import ResetFacts, erasure_warning
 from flowlog.streams.control.planning.change_plan import ChangePlan
 from flowlog.streams.control.planning.rebuild_input import InputFacts, gaps_in
-from flowlog.streams.control.planning.rebuild_plan import calling_steps
+from flowlog.streams.control.planning.repeated_calls import calls_after_reset
 from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.topology.analysis.upstream import Upstream, written_by
 from flowlog.streams.topology.graph.connectors import DeclaredConnector, DeclaredSink, sink_topic
@@ -324,8 +324,7 @@ def rewritten_topics(topology: Topology) -> set[str]:
 
 def repeated_calls(topology: Topology, kept: KeptResults | None = None) -> Sequence[str]:
     """The steps that would call other systems again for old input."""
-    off = {step for step in all_steps(topology) if skips_old_events(step)}
-    return calling_steps(topology, off | steps_left_out(topology, kept.steps if kept else ()))
+    return calls_after_reset(topology, steps_left_out(topology, kept.steps if kept else ()))
 
 
 def _read_topics(topology: Topology) -> set[str]:

@@ -171,7 +171,8 @@ def _placement(facts: RepartitionFacts, partitions: int) -> Placement:
             )
         elif partition_of not in fitting:
             by_crc32 += inputs
-    return Placement(before.number + 1, partitions, tuple(direct), tuple(by_crc32))
+    keeps_delays = before.keeps_delays or not before.number
+    return Placement(before.number + 1, partitions, tuple(direct), tuple(by_crc32), keeps_delays)
 
 
 def _refuse_unready(facts: RepartitionFacts) -> None:

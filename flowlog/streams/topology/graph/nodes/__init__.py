@@ -13,7 +13,7 @@ from .base import (
     UserStateNode,
 )
 from .calling import CONCURRENCY, CallingNode
-from .decider import CommandIdsNode, DeciderNode
+from .decider import CommandIdsNode, DeciderNode, EventFilterNode
 from .folds import (
     ExpiringFoldNode,
     FoldNode,
@@ -37,7 +37,7 @@ from .joins import (
 )
 from .sources import GlobalTableNode, RouterNode, SourceNode, TableSourceNode, source_topics
 from .stateful import StatefulNode, StateMapNode
-from .stateless import FilterNode, KeyNode, MapNode, MergeNode, SinkNode
+from .stateless import FilterNode, KeyNode, MapNode, MergeNode, OutboxNode, SinkNode
 from .step_context import StepContext
 
 __all__ = [
@@ -46,6 +46,7 @@ __all__ = [
     "CallingNode",
     "CommandIdsNode",
     "DeciderNode",
+    "EventFilterNode",
     "ExpiringFoldNode",
     "FilterNode",
     "FoldNode",
@@ -62,6 +63,7 @@ __all__ = [
     "MergeNode",
     "Node",
     "OperatorNode",
+    "OutboxNode",
     "Regrouping",
     "RouterNode",
     "ScheduleNode",

@@ -203,6 +203,9 @@ class Node:
     has_own_name = True
     """Whether a topic or a store may be named after it, so that its name must be unique."""
     is_merge = False
+    is_filter = False
+    is_outbox = False
+    """Whether the compiler has put it before an async step, to give that a task of its own."""
     skips_deletes = False
     """Whether a record without a value ends here, unless it `takes_deletes`."""
     orders_by_commit = False

@@ -9,8 +9,10 @@ from typing import Any, Final
 
 from flowlog.schema.model import DataField, DataType
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider, Model, Outlet
+from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider, Outlet
+from flowlog.streams.operators.event_sourcing.model import Model
 from flowlog.streams.operators.steps.state_maps import StateMaps
+from flowlog.streams.partitioner import partition_of
 from flowlog.streams.records import Headers
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.state.entry import leading_key
@@ -20,6 +22,7 @@ from flowlog.streams.topology.graph.topics import Topic
 
 from .base import SideStoreNode, UserStateNode
 from .facts import CodeFacts, EventFacts, TimeFacts
+from .stateless import FilterNode
 from .step_context import StepContext
 
 _ROW: Final = re.compile(rb'\{"version":(\d+),"state":(.*)\}', re.DOTALL)
@@ -65,8 +68,10 @@ class DeciderNode(UserStateNode):
 
     @property
     def events(self) -> EventFacts:
-        model = self.model
-        return EventFacts(model.topics.events, model.secrets_topic, model.events.data_type)
+        model, topics = self.model, self.model.topics
+        return EventFacts(
+            topics.events, topics.commands, model.secrets_topic, model.events.data_type
+        )
 
     @property
     def code(self) -> CodeFacts:
@@ -139,6 +144,9 @@ class DeciderNode(UserStateNode):
             name: Topic[Any, Any](name, key_serde=BYTES, value_serde=BYTES)
             for name in self.model.topics
         }
+        for name in self.model.topics.events, self.model.topics.outcomes:
+            # The producer may know of new partitions, but the state has the worker's count.
+            raw[name].partitioner = lambda key, _, count: partition_of(key, count)
         if secrets := self.model.secrets_topic:
             raw[secrets] = Topic(
                 secrets, key_serde=BYTES, value_serde=BYTES, partitioner=lambda *_: 0
@@ -170,11 +178,39 @@ class DeciderNode(UserStateNode):
                 context.on_failure,
                 context.partition,
                 has_moved,
+                context.has_event_ids,
             ),
+            key_serde=self.state_key_serde,
             skips_failures=self.skips_failures,
             cache_entries=context.cache_entries,
             keyring=context.keyring(self.name, secrets) if secrets else None,
         )
+
+
+@dataclass(eq=False, kw_only=True)
+class EventFilterNode(FilterNode):
+    """The step of `Aggregate.events_of`: it emits only the events of some classes."""
+
+    classes: tuple[type, ...]
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(chosen=[kind.__name__ for kind in self.classes])
+
+    def check(self) -> None:
+        super().check()
+        [aggregate] = self.parents
+        assert isinstance(aggregate, DeciderNode), aggregate.name
+        events = aggregate.model.events
+        for kind in self.classes:
+            if kind not in events:
+                raise TopologyError(
+                    f"no event of {aggregate.name} has the class {kind.__name__}",
+                    code="TYPE_MISMATCH",
+                    hint="name the class that its upcast returns"
+                    if kind in events.upcasts
+                    else f"name a class that a function under @{aggregate.name}.event takes",
+                )
 
 
 def _by_class(role: str, functions: Mapping[type, object]) -> dict[str, object]:

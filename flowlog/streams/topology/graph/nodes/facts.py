@@ -100,6 +100,8 @@ class CodeFacts(NamedTuple):
     """The classes of its records that its serdes do not name."""
     commands: Mapping[str, object] = {}
     """Like `others`, for the functions whose results are stored as events, and never computed again."""
+    chosen: Sequence[str] = ()
+    """The names of the only classes whose records it passes on."""
 
 
 class KeyingFacts(NamedTuple):
@@ -165,6 +167,7 @@ class EventFacts(NamedTuple):
 
     topic: str
     """That of its events. A backfill behind the aggregate reads it to its very end."""
+    commands_topic: str
     secrets_topic: str
     """Empty unless the aggregate is erasable."""
     data_type: Callable[[], DataType]

@@ -132,7 +132,7 @@ class FilterNode(Node):
     function: Callable[[Any], Any]
 
     kind = replay_role = "filter"
-    keeps_values = passes_on = takes_replays = skips_deletes = True
+    is_filter = keeps_values = passes_on = takes_replays = skips_deletes = True
     has_own_name = False
 
     @property
@@ -158,6 +158,18 @@ class FilterNode(Node):
     def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
         is_kept = bool(self.function(value))
         return is_kept, is_kept, key
+
+
+@dataclass(eq=False, kw_only=True)
+class OutboxNode(Node):
+    """A step that passes an aggregate's events to the task of an async step; see `passes/outboxes.py`."""
+
+    kind = "outbox"
+    is_outbox = keeps_values = passes_on = True
+
+    @property
+    def used_fields(self) -> set[str] | None:
+        return set()
 
 
 @dataclass(eq=False, kw_only=True)

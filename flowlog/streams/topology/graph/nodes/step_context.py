@@ -49,6 +49,7 @@ class StepContext:
     goes_on: whether the step goes on after a record has failed.
     expects_records: whether records in flight may still need the current rows of the task's tables.
     may_split_causes: whether a commit may come between the results of one record; `ctx.id` may count them.
+    has_event_ids: whether `ctx.id` goes by the event for the events that an aggregate decides now.
     time_before_loop: the time that its records have reached, if the task's time waits for its
         results; else -1. See `topology.analysis.loops`.
     partition_of: returns the partition of a key in a topic.
@@ -84,6 +85,7 @@ class StepContext:
     list_paths: Collection[str] = ()
     on_retraction: OnRetraction = lambda *_: None
     time_before_loop: Callable[[], int] = lambda: -1
+    has_event_ids: Callable[[], bool] = lambda: True
     may_split_causes: Callable[[], bool] = lambda: True
 
     def operator_of(self, node: OperatorNode, kind: type[OperatorT]) -> OperatorT:

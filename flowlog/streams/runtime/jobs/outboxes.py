@@ -1,0 +1,129 @@
+"""Takes an app with aggregates to `OUTBOX_FORMAT`, once no worker of an earlier release can return.
+
+Two things wait for that format:
+
+- `ctx.id` goes by the event, and not by its command's offset; see `results/record_ids.py`. A task changes over
+  at a commit that has all its commands, because an earlier worker may have made calls for undecided ones.
+- Async steps move to tasks of their own, which needs an empty group; see `control/startup/outboxes.py`. Each
+  task's commits say that its worker is ready. When all do, all workers end their sessions and start new ones.
+
+A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from flowlog.streams.control.startup.outboxes import allowed_outboxes, warn_of_forbidden_outboxes
+from flowlog.streams.formats import OUTBOX_FORMAT
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.analysis.event_readers import event_readers
+
+from .job import IsOver, Job, JobTools
+
+RETRY_S: Final = 60.0
+"""A session that has begun among ready workers, and has not moved the steps, lasts at least so long."""
+
+
+class OutboxShare(Share):
+    """The job's state in one task. Only the task of an aggregate has any."""
+
+    def __init__(self, task: Task, job: OutboxJob, last: TaskPosition) -> None:
+        super().__init__(task)
+        self._job = job
+        aggregates = {node.name: node.events for node in task.sub_topology.stores if node.events}
+        self.commands_topic = next((events.commands_topic for events in aggregates.values()), "")
+        """Empty if the task has no aggregate."""
+        is_new = bool(aggregates.keys() - {*last.stores})
+        self._has_event_ids = last.has_event_ids or is_new
+        self._readers = event_readers(task.sub_topology)
+
+    def start(self) -> None:
+        self.written()
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether its next commit would tell more than the last."""
+        last = self.task.committed_position
+        is_same = last.awaits_outboxes == self._awaits_outboxes
+        is_same &= last.event_readers == self._readers
+        return not is_same or (not self._has_event_ids and self._may_begin_event_ids)
+
+    @property
+    def _awaits_outboxes(self) -> bool:
+        return self._job.awaits_outboxes and not self.task.shares.is_filling
+
+    @property
+    def _may_begin_event_ids(self) -> bool:
+        return self._job.has_format and self.task.progress.inputs[self.commands_topic].is_idle
+
+    def position_fields(self) -> Mapping[str, Any]:
+        if not self.commands_topic:
+            return {}
+        has_event_ids = self._has_event_ids or self._may_begin_event_ids
+        return {
+            "has_event_ids": has_event_ids,
+            "awaits_outboxes": self._awaits_outboxes,
+            "event_readers": self._readers,
+        }
+
+    def written(self) -> None:
+        if self.commands_topic:
+            self._has_event_ids |= self.task.committed_position.has_event_ids
+            self.task.pipeline.has_event_ids = self._has_event_ids
+
+
+class OutboxJob(Job[OutboxShare]):
+    """The job that asks for `OUTBOX_FORMAT`, and ends the session when async steps can move."""
+
+    name = "the move of async steps"
+
+    def __init__(self, tools: JobTools) -> None:
+        super().__init__(tools)
+        links, topology = tools.links, tools.around.topology
+        self._commands = {topics.commands for topics in topology.aggregate_topics()}
+        self.has_format = bool(self._commands) and links.formats.allows(OUTBOX_FORMAT)
+        self._allowed = allowed_outboxes(links.admin, topology)
+        warn_of_forbidden_outboxes(links.admin, topology, self._allowed)
+        self._earliest_s = links.clock.monotonic_s()
+        if self._allowed and self._are_all_ready(links.admin.positions(links.app)):
+            self._earliest_s += RETRY_S
+
+    @property
+    def awaits_outboxes(self) -> bool:
+        """Whether this worker is ready to leave its group, so that async steps can move."""
+        if not (self._allowed and self.has_format):
+            return False
+        guard = self._links.guard
+        is_rebuilt = guard.versions.next or not guard.role.is_live
+        return not is_rebuilt and self._links.clock.monotonic_s() >= self._earliest_s
+
+    def join(self, task: Task, last: TaskPosition) -> OutboxShare:
+        return OutboxShare(task, self, last)
+
+    def poll(self, shares: Sequence[OutboxShare]) -> Sequence[OutboxShare]:
+        if not self._commands:
+            return ()
+        self.has_format = self._links.formats.allows(OUTBOX_FORMAT)
+        for share in shares:
+            if share.commands_topic and share.is_outdated:
+                share.task.progress.needs_commit = True
+        if self.awaits_outboxes and self._barriers.may_ask():
+            with self._asking_cluster():
+                self._links.topics.has_new_outboxes = self._are_all_ready(
+                    self._barriers.positions()
+                )
+        return ()
+
+    def need(self, share: OutboxShare) -> None:
+        return None
+
+    def step(self, share: OutboxShare, is_over: IsOver) -> bool:
+        return False
+
+    def _are_all_ready(self, positions: Mapping[tuple[str, int], TaskPosition]) -> bool:
+        commits = (position for part, position in positions.items() if part[0] in self._commands)
+        return {position.awaits_outboxes for position in commits} == {True}
