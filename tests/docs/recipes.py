@@ -53,11 +53,18 @@ def _read_recipes():
     for block in blocks(PAGE, "python"):
         if block.heading in sections:
             section, setup = block.heading, setup + block.text
-        else:
+        elif block.heading in queries:
             yield Recipe(block.heading, section, setup, block.text, queries[block.heading])
 
 
 RECIPES = {recipe.title: recipe for recipe in _read_recipes()}
+"""Those that have a query."""
+
+
+def program_without_query(title):
+    """The app of a recipe for commands and events, behind the page's imports."""
+    [python] = (block.text for block in blocks(PAGE, "python") if block.heading == title)
+    return f"from dataclasses import dataclass\nimport flowlog as fl\n{python}"
 
 
 def program(recipes):
