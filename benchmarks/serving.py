@@ -6,37 +6,50 @@ is a transaction that updates a row and inserts an event. Neither server waits f
 turns, figures are medians of the rounds, and every answer is checked.
 
 `--flood` measures instead how fast the worker gets through a backlog, alone and beside 100 callers.
+
+`--baseline FOLDER` compares the commands with those of the flowlog in that checkout, which needs its
+native codec. Each side has its own caller, worker and broker, and the two take turns.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import json
+import os
 import subprocess
 import sys
 import tempfile
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from itertools import cycle
 from pathlib import Path
 from statistics import median
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from confluent_kafka import Producer
 from psycopg import AsyncConnection
 
 from benchmarks import report, serving_app
 from benchmarks.measured import Measured
+from benchmarks.servers import cpu_seconds
 from benchmarks.serving_app import Deposit, Order, accounts, app, orders, spent, views, visits
 from flowlog.testing.broker_process import BrokerProcess
 from tests.servers.postgres import PostgresServer
 
+ROOT: Final = Path(__file__).parents[1]
 TOTALS: Final = {f"customer-{number}": number + 1 for number in range(500)}
 CONNECTIONS: Final = 10
 MANY_CALLERS: Final = 100
 WAIT_S: Final = 120
+COMMAND_LOADS: Final = {
+    "one caller": (1, 0.0),
+    "one caller, 250 ms apart": (1, 0.25),
+    f"{MANY_CALLERS} callers": (MANY_CALLERS, 0.0),
+}
+"""The number of callers, and the seconds for which each pauses after a command."""
 
 Call = Callable[[str], Awaitable[None]]
 """Makes one call for a key, and checks its answer."""
@@ -188,17 +201,95 @@ async def _beside_flood(bootstrap: str, round_count: int, size: int) -> str:
     return report.markdown(["", "records a second", "lookups a second"], rows)
 
 
+class RunningApp(NamedTuple):
+    """The broker's address, and the process ids of the worker and the broker by name."""
+
+    bootstrap: str
+    pids: dict[str, int]
+
+
 @contextmanager
-def _running_app() -> Iterator[str]:
-    """Start a broker and a worker, and yield the broker's address."""
+def _running_app() -> Iterator[RunningApp]:
+    """Start a broker and a worker."""
     with tempfile.TemporaryDirectory() as folder, BrokerProcess(Path(folder, "data")) as broker:
         command = [sys.executable, "-m", "flowlog", "worker", serving_app.__file__]
         command += ["-b", broker.bootstrap, "--http", "127.0.0.1:0", "--state-dir", f"{folder}/s"]
         with subprocess.Popen(command, stderr=subprocess.DEVNULL) as worker:
             try:
-                yield broker.bootstrap
+                yield RunningApp(broker.bootstrap, {"worker": worker.pid, "broker": broker.pid})
             finally:
                 worker.terminate()
+
+
+async def _command_costs(
+    own: Flowlog, pids: dict[str, int], load: str, turn_s: float
+) -> dict[str, float]:
+    """The figures of one turn, by name."""
+    caller_count, pause_s = COMMAND_LOADS[load]
+    waits_s: list[float] = []
+
+    async def timed_deposit(key: str) -> None:
+        started_s = time.perf_counter()
+        await own.deposit(key)
+        waits_s.append(time.perf_counter() - started_s)
+        if pause_s:
+            await asyncio.sleep(pause_s)
+
+    before_s = {name: cpu_seconds(pid) for name, pid in pids.items()}
+    measured = await _call_during(timed_deposit, caller_count, asyncio.sleep(turn_s))
+    used_s = {name: cpu_seconds(pid) - before_s[name] for name, pid in pids.items()}
+    used_s["all three"] = sum(used_s.values())
+    figures = {"median wait, ms": median(waits_s) * 1000}
+    if not pause_s:  # Otherwise these would measure the pauses.
+        figures["commands a second"] = measured.rate
+        for name, cpu_s in used_s.items():
+            figures[f"CPU ms of {name}"] = cpu_s * 1000 / measured.count
+    return figures
+
+
+async def _take_turns(running: RunningApp, turn_s: float) -> None:
+    """One side of `--baseline`: run each load that the input names, and print its figures."""
+    own, pids = Flowlog(), {"caller": os.getpid(), **running.pids}
+    async with app.connect(running.bootstrap):
+        await own.fill()
+        while load := (await asyncio.to_thread(sys.stdin.readline)).strip():
+            print(json.dumps(await _command_costs(own, pids, load, turn_s)), flush=True)
+
+
+@contextmanager
+def _side(checkout: Path, turn_s: float) -> Iterator[Callable[[str], dict[str, float]]]:
+    """Start this benchmark on a checkout's flowlog, and yield the function that runs a turn there."""
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "flowlog").symlink_to(checkout.resolve(strict=True) / "flowlog")
+        with subprocess.Popen(
+            [sys.executable, "-P", "-m", "benchmarks.serving", "--turns", str(turn_s)],
+            cwd=folder,
+            env=os.environ | {"PYTHONPATH": f"{folder}{os.pathsep}{ROOT}"},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as process:
+
+            def take_turn(load: str) -> dict[str, float]:
+                assert process.stdout is not None
+                print(load, file=process.stdin, flush=True)
+                return dict(json.loads(process.stdout.readline()))
+
+            yield take_turn
+
+
+def _beside_baseline(baseline: Path, round_count: int, turn_s: float) -> str:
+    rows = []
+    with ExitStack() as stack:
+        sides = [stack.enter_context(_side(checkout, turn_s)) for checkout in (ROOT, baseline)]
+        for load in COMMAND_LOADS:
+            _warm_up, *rounds = ([side(load) for side in sides] for _ in range(1 + round_count))
+            for name in rounds[0][0]:
+                pairs = [(own[name], other[name]) for own, other in rounds]
+                ratios = [own / other for own, other in pairs if other]
+                columns = *zip(*pairs, strict=True), ratios
+                rows.append([f"{load}: {name}", *map(report.median_text, columns)])
+    return report.markdown(["", "flowlog", "baseline", "times the baseline's"], rows)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -206,9 +297,18 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="few calls, to see that it runs")
     parser.add_argument("--flood", action="store_true", help="a backlog beside many lookups")
+    parser.add_argument("--baseline", type=Path, metavar="FOLDER", help="a checkout to compare")
+    parser.add_argument("--turns", type=float, help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)
     round_count = 1 if options.quick else 5
-    with _running_app() as bootstrap:
+    if options.baseline:
+        print(_beside_baseline(options.baseline, 3 * round_count, 0.05 if options.quick else 0.7))
+        return
+    with _running_app() as running:
+        bootstrap = running.bootstrap
+        if options.turns:
+            asyncio.run(_take_turns(running, options.turns))
+            return
         if options.flood:
             size = 1_000 if options.quick else 100_000
             print(asyncio.run(_beside_flood(bootstrap, round_count, size)))

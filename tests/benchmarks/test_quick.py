@@ -211,9 +211,16 @@ def test_the_benchmark_of_tiered_storage_prints_its_tables() -> None:
 def test_the_benchmark_of_serving_prints_its_tables() -> None:
     assert "| commands, 100 callers |" in _run("benchmarks.serving")
     assert "| a backlog beside 100 callers |" in _run("benchmarks.serving", "--flood")
+    assert "| 100 callers: CPU ms of worker |" in _run("benchmarks.serving", "--baseline", ".")
 
 
 @pytest.mark.e2e
 @pytest.mark.thorough
 def test_chats_and_commands_are_answered_beside_a_slow_call() -> None:
     assert "| ms of a command beside a slow payment" in _run("benchmarks.slow_calls")
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
+def test_a_shop_takes_orders_during_an_outage() -> None:
+    assert "| 200 |" in _run("benchmarks.outage")
