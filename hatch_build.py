@@ -28,7 +28,7 @@ def compile_codec(root: Path, target: Path) -> None:
     link = ["-bundle", "-undefined", "dynamic_lookup"] if sys.platform == "darwin" else ["-shared"]
     command = [
         *shlex.split(os.environ.get("CC") or "cc"),
-        *("-O2", "-fPIC", "-fvisibility=hidden", "-DPy_LIMITED_API=0x030B0000", *link),
+        *("-std=c23", "-O2", "-fPIC", "-fvisibility=hidden", "-DPy_LIMITED_API=0x030E0000", *link),
         *shlex.split(os.environ.get("CFLAGS", "")),
         *("-I", sysconfig.get_path("include"), "-o", str(target)),
         *map(str, sorted((root / SOURCES).glob("*.c"))),
@@ -86,7 +86,7 @@ class BuiltFiles(BuildHookInterface):
         platform = next(one for one in platform_tags() if not one.startswith(("many", "musl")))
         build_data["force_include"][str(built)] = MODULE
         build_data["pure_python"] = False
-        build_data["tag"] = f"cp311-abi3-{platform}"
+        build_data["tag"] = f"cp314-abi3-{platform}"
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         self._folder.cleanup()

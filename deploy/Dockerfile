@@ -1,13 +1,13 @@
 # In the checkout: docker build -f deploy/Dockerfile -t flowlog:local .
 # The full image has the C compiler for the native codec.
-FROM python:3.13 AS build
+FROM python:3.14 AS build
 
 COPY pyproject.toml hatch_build.py README.md LICENSE requirements-dev.lock /opt/flowlog/
 COPY flowlog /opt/flowlog/flowlog
 RUN pip install --no-cache-dir --constraint /opt/flowlog/requirements-dev.lock hatchling kio \
     && pip wheel --no-deps --no-build-isolation --wheel-dir /opt/wheel /opt/flowlog
 
-FROM python:3.13-slim
+FROM python:3.14-slim
 
 COPY --from=build /opt/wheel /opt/wheel
 COPY requirements-dev.lock /opt/wheel/

@@ -24,18 +24,18 @@ find_python() {
 # Put a JDK and Maven on the PATH, unless they are there.
 java_and_maven() {
   { command -v java && command -v javac && command -v mvn; } > /dev/null && return
-  conda_install .venv-java mvn 'openjdk>=17' maven
+  conda_install .venv-java mvn 'openjdk>=25' maven
   export PATH=$PWD/.venv-java/bin:$PATH JAVA_HOME=$PWD/.venv-java/lib/jvm
 }
 
 # Put Node.js and Go on the PATH, unless they are there.
 node_and_go() {
   if ! command -v npm > /dev/null; then
-    conda_install .venv-node npm nodejs
+    conda_install .venv-node npm 'nodejs>=26'
     export PATH=$PWD/.venv-node/bin:$PATH
   fi
   if ! command -v go > /dev/null; then
-    conda_install .venv-go go 'go-nocgo>=1.26'
+    conda_install .venv-go go 'go-nocgo>=1.27'
     export PATH=$PWD/.venv-go/bin:$PATH
   fi
 }
@@ -57,4 +57,13 @@ older_postgres() {
     conda_install .venv-servers-postgres15 initdb postgresql=15
     FLOWLOG_TEST_OLDER_POSTGRES=$PWD/.venv-servers-postgres15/bin
   fi
+}
+
+# install_into ENVIRONMENT ARGUMENT...: install packages with the uv of .venv-test.
+# Like scripts/venv, it takes pip if uv fails, because uv does not read pip's settings.
+install_into() {
+  local python=$1/bin/python
+  shift
+  .venv-test/bin/uv pip install --quiet --python "$python" "$@" ||
+    .venv-test/bin/python -m pip --python "$python" install --quiet "$@"
 }

@@ -13,7 +13,6 @@ import logging
 import os
 import random
 import signal
-import sys
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -86,10 +85,6 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(Recorder(Path(path).absolute()))
     # After `gc.freeze`, hypothesis cannot see who refers to its own random generator.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random`")
-    if sys.version_info < (3, 11, 8) or (3, 12) <= sys.version_info < (3, 12, 2):
-        # `wrap_socket` leaves its socket open if the peer has reset the connection (CPython's gh-113280).
-        without_peer = r"unclosed <ssl\.SSLSocket .* laddr=\([^)]*\)>"
-        config.addinivalue_line("filterwarnings", f"ignore:{without_peer}:ResourceWarning")
     gc.set_threshold(20_000)  # With the default, collections take up to a fifth of the CPU time.
     # A shell that starts the suite in its background leaves it deaf to Ctrl-C, and what it starts.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

@@ -96,7 +96,7 @@ def test_a_wheel_has_the_codec_and_a_platform_or_neither(source: Path, compiler:
         native = [name for name in files.namelist() if name.endswith((".so", ".c", ".h"))]
     if compiler == "cc":
         assert native == [MODULE]
-        assert "-cp311-abi3-" in wheel.name
+        assert "-cp314-abi3-" in wheel.name
         check_import(install(source.parent, compiler, wheel), compiler)
     else:
         assert native == []

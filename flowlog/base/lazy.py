@@ -7,10 +7,7 @@ from typing import Any
 
 
 class LazyModule:
-    """A stand-in for a module, which imports it when an attribute is first used.
-
-    Unlike `importlib.util.LazyLoader` in 3.11, it is thread-safe.
-    """
+    """A stand-in for a module, which imports it when an attribute is first used. It is thread-safe."""
 
     def __init__(self, name: str) -> None:
         self.__name__ = name

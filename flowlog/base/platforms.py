@@ -12,7 +12,7 @@ from typing import Final
 from flowlog.errors import FlowlogError
 
 NEWEST_PYTHON: Final = (3, 14)
-SUPPORTED: Final = "flowlog runs on CPython 3.11 to 3.14, on Linux with glibc and on macOS"
+SUPPORTED: Final = "flowlog runs on CPython 3.14, on Linux with glibc and on macOS"
 
 
 def unsupported_reason() -> str | None:

@@ -96,7 +96,7 @@ class _Packer(cloudpickle.Pickler):  # type: ignore[misc]
 
 
 def _drop_undefined_annotations(function: FunctionType) -> None:
-    """From Python 3.14, cloudpickle would raise their NameError."""
+    """Otherwise cloudpickle would raise their NameError."""
     try:
         getattr(function, "__annotations__", None)
     except NameError:

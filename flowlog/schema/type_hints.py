@@ -14,6 +14,7 @@ import linecache
 import re
 import sys
 import typing
+from annotationlib import Format, get_annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -166,7 +167,7 @@ class _Scope:
         self.globals: Namespace = getattr(inner, "__globals__", {})
         self._locals = dict(locals_ or {})
         self._locals |= {kind.__name__: kind for kind in getattr(inner, "__type_params__", ())}
-        annotate = getattr(inner, "__annotate__", None)  # From Python 3.14.
+        annotate = getattr(inner, "__annotate__", None)
         if cells := getattr(annotate, "__closure__", None):
             for name, cell in zip(annotate.__code__.co_freevars, cells, strict=True):  # type: ignore[union-attr]  # it has cells
                 with suppress(ValueError):  # An empty cell.
@@ -243,22 +244,14 @@ def _written(owner: Any) -> dict[str, Any]:
             return inspect.get_annotations(owner)
         return dict(getattr(owner, "__annotations__", None) or {})
     except Exception:
-        return _as_text(owner)
+        return get_annotations(owner, format=Format.STRING)
 
 
 def _is_lazy(function: Any) -> bool:
-    """Whether its annotations are expressions that are evaluated at their first use, as from 3.14."""
+    """Whether its annotations are expressions that are evaluated at their first use."""
     inner = inspect.unwrap(function)
     is_text = getattr(inner, "__globals__", {}).get("annotations") is __future__.annotations
     return getattr(inner, "__annotate__", None) is not None and not is_text
-
-
-def _as_text(owner: Any) -> dict[str, Any]:
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations
-
-        return get_annotations(owner, format=Format.STRING)
-    return {}
 
 
 def _names_in(annotations: Iterable[Any]) -> Iterator[str]:

@@ -107,7 +107,7 @@ def fields_read(function: Any, position: int = 0) -> set[str] | None:
     if argument in code.co_cellvars or not _FIND_LOCALS.isdisjoint(code.co_names):
         return None
     for step, following in pairwise(dis.get_instructions(function)):
-        # From Python 3.13, one instruction may have two variables.
+        # One instruction may have two variables.
         names = step.argval if isinstance(step.argval, tuple) else (step.argval,)
         if "FAST" in step.opname and argument in names:
             is_read = "LOAD" in step.opname and following.opname == "LOAD_ATTR"

@@ -17,6 +17,16 @@ def fields_of_all_versions(
     name: str, direction: Direction
 ) -> Mapping[str, Mapping[str, FieldSchema]]: ...
 
+class aborted_txn:
+    class data:
+        class AbortedTxn:
+            producer_id: int
+            first_offset: int
+            last_offset: int
+            last_stable_offset: int
+            def __init__(self, *, producer_id: int = ..., first_offset: int = ..., last_offset: int = ..., last_stable_offset: int = ...) -> None: ...
+    AbortedTxn = aborted_txn.data.AbortedTxn
+
 class add_offsets_to_txn:
     class request:
         class AddOffsetsToTxnRequest:
@@ -384,7 +394,9 @@ class api_versions:
         class ApiVersionsRequest:
             client_software_name: str
             client_software_version: str
-            def __init__(self, *, client_software_name: str = ..., client_software_version: str = ...) -> None: ...
+            cluster_id: str | None
+            node_id: int
+            def __init__(self, *, client_software_name: str = ..., client_software_version: str = ..., cluster_id: str | None = ..., node_id: int = ...) -> None: ...
     class response:
         class ApiVersion:
             api_key: int
@@ -918,7 +930,8 @@ class delete_groups:
         class DeletableGroupResult:
             group_id: str
             error_code: int
-            def __init__(self, *, group_id: str = ..., error_code: int = ...) -> None: ...
+            error_message: str | None
+            def __init__(self, *, group_id: str = ..., error_code: int = ..., error_message: str | None = ...) -> None: ...
         class DeleteGroupsResponse:
             throttle_time_ms: int
             results: Sequence[delete_groups.response.DeletableGroupResult]
@@ -2957,7 +2970,8 @@ class streams_group_describe:
         class StreamsGroupDescribeRequest:
             group_ids: Sequence[str]
             include_authorized_operations: bool
-            def __init__(self, *, group_ids: Sequence[str] = ..., include_authorized_operations: bool = ...) -> None: ...
+            include_topology_description: bool
+            def __init__(self, *, group_ids: Sequence[str] = ..., include_authorized_operations: bool = ..., include_topology_description: bool = ...) -> None: ...
     class response:
         class KeyValue:
             key: str
@@ -3015,6 +3029,26 @@ class streams_group_describe:
             target_assignment: streams_group_describe.response.Assignment
             is_classic: bool
             def __init__(self, *, member_id: str = ..., member_epoch: int = ..., instance_id: str | None = ..., rack_id: str | None = ..., client_id: str = ..., client_host: str = ..., topology_epoch: int = ..., process_id: str = ..., user_endpoint: streams_group_describe.response.Endpoint | None = ..., client_tags: Sequence[streams_group_describe.response.KeyValue] = ..., task_offsets: Sequence[streams_group_describe.response.TaskOffset] = ..., task_end_offsets: Sequence[streams_group_describe.response.TaskOffset] = ..., assignment: streams_group_describe.response.Assignment = ..., target_assignment: streams_group_describe.response.Assignment = ..., is_classic: bool = ...) -> None: ...
+        class TopologyDescriptionNode:
+            name: str
+            node_type: int
+            source_topics: Sequence[str]
+            sink_topic: str | None
+            stores: Sequence[str]
+            successors: Sequence[str]
+            def __init__(self, *, name: str = ..., node_type: int = ..., source_topics: Sequence[str] = ..., sink_topic: str | None = ..., stores: Sequence[str] = ..., successors: Sequence[str] = ...) -> None: ...
+        class TopologyDescriptionSubtopology:
+            subtopology_id: str
+            nodes: Sequence[streams_group_describe.response.TopologyDescriptionNode]
+            def __init__(self, *, subtopology_id: str = ..., nodes: Sequence[streams_group_describe.response.TopologyDescriptionNode] = ...) -> None: ...
+        class TopologyDescriptionGlobalStore:
+            source: streams_group_describe.response.TopologyDescriptionNode
+            processor: streams_group_describe.response.TopologyDescriptionNode
+            def __init__(self, *, source: streams_group_describe.response.TopologyDescriptionNode = ..., processor: streams_group_describe.response.TopologyDescriptionNode = ...) -> None: ...
+        class TopologyDescription:
+            subtopologies: Sequence[streams_group_describe.response.TopologyDescriptionSubtopology]
+            global_stores: Sequence[streams_group_describe.response.TopologyDescriptionGlobalStore]
+            def __init__(self, *, subtopologies: Sequence[streams_group_describe.response.TopologyDescriptionSubtopology] = ..., global_stores: Sequence[streams_group_describe.response.TopologyDescriptionGlobalStore] = ...) -> None: ...
         class DescribedGroup:
             error_code: int
             error_message: str | None
@@ -3025,7 +3059,10 @@ class streams_group_describe:
             topology: streams_group_describe.response.Topology | None
             members: Sequence[streams_group_describe.response.Member]
             authorized_operations: int
-            def __init__(self, *, error_code: int = ..., error_message: str | None = ..., group_id: str = ..., group_state: str = ..., group_epoch: int = ..., assignment_epoch: int = ..., topology: streams_group_describe.response.Topology | None = ..., members: Sequence[streams_group_describe.response.Member] = ..., authorized_operations: int = ...) -> None: ...
+            topology_description: streams_group_describe.response.TopologyDescription | None
+            topology_description_status: int
+            assignor_name: str | None
+            def __init__(self, *, error_code: int = ..., error_message: str | None = ..., group_id: str = ..., group_state: str = ..., group_epoch: int = ..., assignment_epoch: int = ..., topology: streams_group_describe.response.Topology | None = ..., members: Sequence[streams_group_describe.response.Member] = ..., authorized_operations: int = ..., topology_description: streams_group_describe.response.TopologyDescription | None = ..., topology_description_status: int = ..., assignor_name: str | None = ...) -> None: ...
         class StreamsGroupDescribeResponse:
             throttle_time_ms: int
             groups: Sequence[streams_group_describe.response.DescribedGroup]
@@ -3040,6 +3077,10 @@ class streams_group_describe:
     TaskIds = streams_group_describe.response.TaskIds
     Assignment = streams_group_describe.response.Assignment
     Member = streams_group_describe.response.Member
+    TopologyDescriptionNode = streams_group_describe.response.TopologyDescriptionNode
+    TopologyDescriptionSubtopology = streams_group_describe.response.TopologyDescriptionSubtopology
+    TopologyDescriptionGlobalStore = streams_group_describe.response.TopologyDescriptionGlobalStore
+    TopologyDescription = streams_group_describe.response.TopologyDescription
     DescribedGroup = streams_group_describe.response.DescribedGroup
     StreamsGroupDescribeResponse = streams_group_describe.response.StreamsGroupDescribeResponse
 
@@ -3134,15 +3175,16 @@ class streams_group_heartbeat:
             member_id: str
             member_epoch: int
             heartbeat_interval_ms: int
-            acceptable_recovery_lag: int
             task_offset_interval_ms: int
+            acceptable_recovery_lag: int
             status: Sequence[streams_group_heartbeat.response.Status] | None
             active_tasks: Sequence[streams_group_heartbeat.response.TaskIds] | None
             standby_tasks: Sequence[streams_group_heartbeat.response.TaskIds] | None
             warmup_tasks: Sequence[streams_group_heartbeat.response.TaskIds] | None
+            topology_description_required: bool
             endpoint_information_epoch: int
             partitions_by_user_endpoint: Sequence[streams_group_heartbeat.response.EndpointToPartitions] | None
-            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., error_message: str | None = ..., member_id: str = ..., member_epoch: int = ..., heartbeat_interval_ms: int = ..., acceptable_recovery_lag: int = ..., task_offset_interval_ms: int = ..., status: Sequence[streams_group_heartbeat.response.Status] | None = ..., active_tasks: Sequence[streams_group_heartbeat.response.TaskIds] | None = ..., standby_tasks: Sequence[streams_group_heartbeat.response.TaskIds] | None = ..., warmup_tasks: Sequence[streams_group_heartbeat.response.TaskIds] | None = ..., endpoint_information_epoch: int = ..., partitions_by_user_endpoint: Sequence[streams_group_heartbeat.response.EndpointToPartitions] | None = ...) -> None: ...
+            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., error_message: str | None = ..., member_id: str = ..., member_epoch: int = ..., heartbeat_interval_ms: int = ..., task_offset_interval_ms: int = ..., acceptable_recovery_lag: int = ..., status: Sequence[streams_group_heartbeat.response.Status] | None = ..., active_tasks: Sequence[streams_group_heartbeat.response.TaskIds] | None = ..., standby_tasks: Sequence[streams_group_heartbeat.response.TaskIds] | None = ..., warmup_tasks: Sequence[streams_group_heartbeat.response.TaskIds] | None = ..., topology_description_required: bool = ..., endpoint_information_epoch: int = ..., partitions_by_user_endpoint: Sequence[streams_group_heartbeat.response.EndpointToPartitions] | None = ...) -> None: ...
     KeyValue = streams_group_heartbeat.request.KeyValue
     TopicInfo = streams_group_heartbeat.request.TopicInfo
     CopartitionGroup = streams_group_heartbeat.request.CopartitionGroup
@@ -3154,6 +3196,47 @@ class streams_group_heartbeat:
     TopicPartition = streams_group_heartbeat.response.TopicPartition
     EndpointToPartitions = streams_group_heartbeat.response.EndpointToPartitions
     StreamsGroupHeartbeatResponse = streams_group_heartbeat.response.StreamsGroupHeartbeatResponse
+
+class streams_group_topology_description_update:
+    class request:
+        class TopologyDescriptionNode:
+            name: str
+            node_type: int
+            source_topics: Sequence[str]
+            sink_topic: str | None
+            stores: Sequence[str]
+            successors: Sequence[str]
+            def __init__(self, *, name: str = ..., node_type: int = ..., source_topics: Sequence[str] = ..., sink_topic: str | None = ..., stores: Sequence[str] = ..., successors: Sequence[str] = ...) -> None: ...
+        class TopologyDescriptionSubtopology:
+            subtopology_id: str
+            nodes: Sequence[streams_group_topology_description_update.request.TopologyDescriptionNode]
+            def __init__(self, *, subtopology_id: str = ..., nodes: Sequence[streams_group_topology_description_update.request.TopologyDescriptionNode] = ...) -> None: ...
+        class TopologyDescriptionGlobalStore:
+            source: streams_group_topology_description_update.request.TopologyDescriptionNode
+            processor: streams_group_topology_description_update.request.TopologyDescriptionNode
+            def __init__(self, *, source: streams_group_topology_description_update.request.TopologyDescriptionNode = ..., processor: streams_group_topology_description_update.request.TopologyDescriptionNode = ...) -> None: ...
+        class TopologyDescription:
+            subtopologies: Sequence[streams_group_topology_description_update.request.TopologyDescriptionSubtopology]
+            global_stores: Sequence[streams_group_topology_description_update.request.TopologyDescriptionGlobalStore]
+            def __init__(self, *, subtopologies: Sequence[streams_group_topology_description_update.request.TopologyDescriptionSubtopology] = ..., global_stores: Sequence[streams_group_topology_description_update.request.TopologyDescriptionGlobalStore] = ...) -> None: ...
+        class StreamsGroupTopologyDescriptionUpdateRequest:
+            group_id: str
+            member_id: str
+            topology_epoch: int
+            topology_description: streams_group_topology_description_update.request.TopologyDescription
+            def __init__(self, *, group_id: str = ..., member_id: str = ..., topology_epoch: int = ..., topology_description: streams_group_topology_description_update.request.TopologyDescription = ...) -> None: ...
+    class response:
+        class StreamsGroupTopologyDescriptionUpdateResponse:
+            throttle_time_ms: int
+            error_code: int
+            error_message: str | None
+            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., error_message: str | None = ...) -> None: ...
+    TopologyDescriptionNode = streams_group_topology_description_update.request.TopologyDescriptionNode
+    TopologyDescriptionSubtopology = streams_group_topology_description_update.request.TopologyDescriptionSubtopology
+    TopologyDescriptionGlobalStore = streams_group_topology_description_update.request.TopologyDescriptionGlobalStore
+    TopologyDescription = streams_group_topology_description_update.request.TopologyDescription
+    StreamsGroupTopologyDescriptionUpdateRequest = streams_group_topology_description_update.request.StreamsGroupTopologyDescriptionUpdateRequest
+    StreamsGroupTopologyDescriptionUpdateResponse = streams_group_topology_description_update.response.StreamsGroupTopologyDescriptionUpdateResponse
 
 class sync_group:
     class request:
@@ -3191,28 +3274,28 @@ class txn_offset_commit:
             committed_metadata: str | None
             def __init__(self, *, partition_index: int = ..., committed_offset: int = ..., committed_leader_epoch: int = ..., committed_metadata: str | None = ...) -> None: ...
         class TxnOffsetCommitRequestTopic:
-            name: str
+            topic_id: UUID | None
             partitions: Sequence[txn_offset_commit.request.TxnOffsetCommitRequestPartition]
-            def __init__(self, *, name: str = ..., partitions: Sequence[txn_offset_commit.request.TxnOffsetCommitRequestPartition] = ...) -> None: ...
+            def __init__(self, *, topic_id: UUID | None = ..., partitions: Sequence[txn_offset_commit.request.TxnOffsetCommitRequestPartition] = ...) -> None: ...
         class TxnOffsetCommitRequest:
             transactional_id: str
             group_id: str
             producer_id: int
             producer_epoch: int
-            generation_id: int
+            generation_id_or_member_epoch: int
             member_id: str
             group_instance_id: str | None
             topics: Sequence[txn_offset_commit.request.TxnOffsetCommitRequestTopic]
-            def __init__(self, *, transactional_id: str = ..., group_id: str = ..., producer_id: int = ..., producer_epoch: int = ..., generation_id: int = ..., member_id: str = ..., group_instance_id: str | None = ..., topics: Sequence[txn_offset_commit.request.TxnOffsetCommitRequestTopic] = ...) -> None: ...
+            def __init__(self, *, transactional_id: str = ..., group_id: str = ..., producer_id: int = ..., producer_epoch: int = ..., generation_id_or_member_epoch: int = ..., member_id: str = ..., group_instance_id: str | None = ..., topics: Sequence[txn_offset_commit.request.TxnOffsetCommitRequestTopic] = ...) -> None: ...
     class response:
         class TxnOffsetCommitResponsePartition:
             partition_index: int
             error_code: int
             def __init__(self, *, partition_index: int = ..., error_code: int = ...) -> None: ...
         class TxnOffsetCommitResponseTopic:
-            name: str
+            topic_id: UUID | None
             partitions: Sequence[txn_offset_commit.response.TxnOffsetCommitResponsePartition]
-            def __init__(self, *, name: str = ..., partitions: Sequence[txn_offset_commit.response.TxnOffsetCommitResponsePartition] = ...) -> None: ...
+            def __init__(self, *, topic_id: UUID | None = ..., partitions: Sequence[txn_offset_commit.response.TxnOffsetCommitResponsePartition] = ...) -> None: ...
         class TxnOffsetCommitResponse:
             throttle_time_ms: int
             topics: Sequence[txn_offset_commit.response.TxnOffsetCommitResponseTopic]
@@ -3237,6 +3320,20 @@ class unregister_broker:
             def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., error_message: str | None = ...) -> None: ...
     UnregisterBrokerRequest = unregister_broker.request.UnregisterBrokerRequest
     UnregisterBrokerResponse = unregister_broker.response.UnregisterBrokerResponse
+
+class unregister_controller:
+    class request:
+        class UnregisterControllerRequest:
+            controller_id: int
+            def __init__(self, *, controller_id: int = ...) -> None: ...
+    class response:
+        class UnregisterControllerResponse:
+            throttle_time_ms: int
+            error_code: int
+            error_message: str | None
+            def __init__(self, *, throttle_time_ms: int = ..., error_code: int = ..., error_message: str | None = ...) -> None: ...
+    UnregisterControllerRequest = unregister_controller.request.UnregisterControllerRequest
+    UnregisterControllerResponse = unregister_controller.response.UnregisterControllerResponse
 
 class update_features:
     class request:

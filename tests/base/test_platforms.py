@@ -52,7 +52,7 @@ def test_a_command_names_the_platform_instead_of_a_bug(run_on, platform, said):
     assert platforms.SUPPORTED in hint
 
 
-@pytest.mark.parametrize("platform", [{}, {"version": (3, 11)}, {"name": "darwin", "libc": ""}])
+@pytest.mark.parametrize("platform", [{}, {"name": "darwin", "libc": ""}])
 def test_a_failure_on_a_supported_platform_is_a_bug(run_on, platform):
     run_on(**platform)
     assert error_lines(KeyError("x"))[0].startswith("error[INTERNAL]")
@@ -89,9 +89,9 @@ def test_an_expected_error_is_not_blamed_on_the_platform(run_on):
     assert raised.value.__notes__ == [f"hint: {raised.value.hint}"]
 
 
-def test_the_readme_the_package_and_the_message_name_the_same_pythons():
+def test_the_readme_the_package_and_the_message_name_the_same_python():
     major, minor = platforms.NEWEST_PYTHON
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    assert project["requires-python"] == f">=3.11,<{major}.{minor + 1}"
-    assert f"3.11 to {major}.{minor}" in platforms.SUPPORTED
-    assert f"3.11 to {major}.{minor}" in (ROOT / "README.md").read_text()
+    assert project["requires-python"] == f">={major}.{minor},<{major}.{minor + 1}"
+    assert f"CPython {major}.{minor}," in platforms.SUPPORTED
+    assert f"CPython {major}.{minor}," in (ROOT / "README.md").read_text()

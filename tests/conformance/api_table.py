@@ -5,7 +5,7 @@ from typing import Final
 from flowlog.broker.apis import load_apis
 from flowlog.wire.schema import api_name, api_numbers, latest_version
 
-HEADER: Final = """| key | API | versions | newest in Kafka 4.3 |
+HEADER: Final = """| key | API | versions | newest in Kafka 4.4 |
 |---|---|---|---|
 """
 
@@ -20,12 +20,13 @@ NOT_SERVED: Final = {
     **dict.fromkeys((52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 73, 82), _NODES),
     **dict.fromkeys((80, 81), _VOTERS),
     **dict.fromkeys((71, 72), _METRICS),
-    **dict.fromkeys((88, 89), _STREAMS),
+    **dict.fromkeys((88, 89, 93), _STREAMS),
+    94: "no: it is new in Kafka 4.4",
 }
 
 
 def table() -> str:
-    """Every API of Kafka 4.3 by its key, as a Markdown table."""
+    """Every API of Kafka 4.4 by its key, as a Markdown table."""
     served = load_apis()
     rows = []
     for key in api_numbers():

@@ -1,10 +1,9 @@
-"""From Python 3.14, an annotation may name something that is defined later, or never.
+"""An annotation may name something that is defined later, or never.
 
 This module must not import `annotations` from `__future__`, which would make them strings.
 """
-# ruff: noqa: F821 - the linter assumes Python 3.11
 
-import sys
+
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
 
     from _typeshed import Incomplete as Missing
 
-pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="needs lazy annotations")
+
 
 
 def results(app, value):

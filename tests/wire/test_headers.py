@@ -89,7 +89,7 @@ def test_an_unknown_version_of_api_versions_is_answered_in_version_0_with_its_ra
 def test_versions_are_those_of_kio() -> None:
     assert known(0)
     assert not known(7), "ControlledShutdown left Kafka with version 4"
-    assert latest_version(18) == 4
+    assert latest_version(18) == 5
     assert has_version(0, 13)
     assert not has_version(0, 2)
     assert not has_version(99, 0)

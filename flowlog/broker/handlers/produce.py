@@ -108,9 +108,7 @@ def handle(
         return _handle_transactional(request, request.transactional_id, context)
     uncommitted: list[Appended] = []
     deferred: list[Batch] = []
-    results = []
-    for topic in request.topics:  # A comprehension is one more call in Python 3.11.
-        results.append(_append_topic(topic, request, context, uncommitted, deferred))  # noqa: PERF401
+    results = [_append_topic(topic, request, context, uncommitted, deferred) for topic in request.topics]
     if not uncommitted and not deferred:
         return _answer(request, context, results)
     needs_task = bool(deferred)

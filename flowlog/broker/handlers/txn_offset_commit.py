@@ -112,7 +112,7 @@ async def _commit(
         group_id=request.group_id,
         member_id=request.member_id,
         group_instance_id=request.group_instance_id,
-        generation_id=request.generation_id,
+        generation_id=request.generation_id_or_member_epoch,
         rows=rows,
         supports_group_not_found=False,
         producer=RecordProducer(request.producer_id, request.producer_epoch),

@@ -89,7 +89,7 @@ class AppendOrigin(enum.Enum):
 
 
 CLIENT: Final = AppendOrigin.CLIENT
-"""Python 3.11 takes as long to look up a member of an enum as for a short function call."""
+"""The hot path finds a global name faster than a member of an enum."""
 OWN_BATCH_BYTES: Final = 20 * 1024 * 1024
 """Allowed however small the segments are: fencing a broker changes all its partitions in one batch."""
 

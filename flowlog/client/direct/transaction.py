@@ -105,7 +105,7 @@ class TransactionalProducer(Producer):
         request = kinds.TxnOffsetCommitRequest(
             group_id=group,
             member_id=member_id,
-            generation_id=generation,
+            generation_id_or_member_epoch=generation,
             group_instance_id=instance_id,
             topics=rows_by_topic(
                 offsets, kinds.TxnOffsetCommitRequestTopic, kinds.TxnOffsetCommitRequestPartition

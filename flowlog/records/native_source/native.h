@@ -2,9 +2,7 @@
 #ifndef FLOWLOG_NATIVE_H
 #define FLOWLOG_NATIVE_H
 
-/* Use no format with '#': built with the headers of Python 3.13 or later, it fails on older ones. */
 #include <Python.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
 

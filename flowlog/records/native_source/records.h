@@ -3,7 +3,6 @@
 #ifndef FLOWLOG_RECORDS_H
 #define FLOWLOG_RECORDS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -389,7 +389,7 @@ class _Generator:
         self._aggregation = aggregation
         self._value_type = value_type
         self._constants: dict[str, Any] = {
-            "add_in_order": partial(reduce, add),  # From Python 3.12, `sum` rounds differently.
+            "add_in_order": partial(reduce, add),  # `sum` rounds differently.
         }
         self._reads: dict[Of, tuple[str, Any]] = {}
         self._generic_fields: set[Of] = set()

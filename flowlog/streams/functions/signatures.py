@@ -8,6 +8,7 @@ import logging
 import sys
 import types
 import typing
+from annotationlib import Format
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -252,11 +253,7 @@ def _warn_of_ignoring(read: Function, error: FlowlogError) -> None:
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Like `inspect.signature`, also if an annotation names something that is not defined yet."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def caller_locals(depth: int) -> Mapping[str, Any]:

@@ -11,6 +11,7 @@ See docs/decisions/0034-long-batches.md.
 from __future__ import annotations
 
 import logging
+import sys
 import threading
 import traceback
 from collections.abc import Iterator
@@ -19,7 +20,6 @@ from typing import Final
 
 from flowlog.base.debugger import DEBUGGER
 from flowlog.base.logs import RARELY
-from flowlog.base.thread_frames import current_frame_of
 from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.registry.errors import RegistryError
@@ -211,7 +211,7 @@ class Watchdog:
     def _place(self) -> str:
         """The function that flowlog called last, and the line that it is at."""
         place = "a step"
-        for frame, line in traceback.walk_stack(current_frame_of(self._watched)):
+        for frame, line in traceback.walk_stack(sys._current_frames().get(self._watched)):
             if frame.f_globals.get("__name__", "flowlog").partition(".")[0] == "flowlog":
                 break  # Generated code has no module name.
             place = f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{line})"

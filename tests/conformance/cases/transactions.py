@@ -196,7 +196,7 @@ def offsets_committed_in_a_transaction(probe: Probe) -> None:
     ask(producer.producer_epoch, partition=7)
     ask(producer.producer_epoch + 1)
     if probe.version >= 3:
-        ask(producer.producer_epoch, member_id="no-such-member", generation_id=3)
+        ask(producer.producer_epoch, member_id="no-such-member", generation_id_or_member_epoch=3)
     fetch = messages.offset_fetch
     for stable in (False, True):
         wanted = fetch.OffsetFetchRequestTopics(name=topic, partition_indexes=(0,))

@@ -6,7 +6,6 @@ In a `Network` the sender of a lost packet gets an error at once, and in a `Rout
 
 from __future__ import annotations
 
-import ctypes
 import os
 import shutil
 import socket
@@ -26,7 +25,6 @@ DELAY_S: Final = 0.1
 ETH_P_ALL, SOL_PACKET, PACKET_VNET_HDR, PACKET_IGNORE_OUTGOING, SO_RCVBUFFORCE = 3, 263, 15, 23, 33
 OWN_LOOPBACK: Final = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 """A command prefix. No other program can then take the port of a dead broker."""
-CLONE_NEWNET: Final = 0x40000000
 ROUTER, CLIENTS = 253, 254
 """The nodes of the router, and of the programs outside."""
 
@@ -180,9 +178,7 @@ class RoutedNetwork(Network):
 
 
 def _enter(namespace_descriptor: int) -> None:
-    """Python has `os.setns` only since 3.12."""
-    if ctypes.CDLL(None, use_errno=True).setns(namespace_descriptor, CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), "cannot enter the network namespace")
+    os.setns(namespace_descriptor, os.CLONE_NEWNET)
 
 
 def _set_ipv4(name: str, value: int) -> None:

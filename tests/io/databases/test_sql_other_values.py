@@ -371,19 +371,12 @@ def test_sqlite_gives_out_no_id_again_after_a_removed_field(lite):
 
 @pytest.fixture
 def defensive(lite, monkeypatch):
-    """SQLite as Apple builds it. Python 3.11 cannot set that mode, which ignores one pragma."""
+    """SQLite as Apple builds it. That mode ignores one pragma."""
     connect = sqlite3.dbapi2.connect
-
-    def ignore_pragma(action, name, *_):
-        is_ignored = (action, name) == (sqlite3.SQLITE_PRAGMA, "writable_schema")
-        return sqlite3.SQLITE_IGNORE if is_ignored else sqlite3.SQLITE_OK
 
     def connect_defensively(*arguments, **options):
         connection = connect(*arguments, **options)
-        if hasattr(connection, "setconfig"):
-            connection.setconfig(sqlite3.SQLITE_DBCONFIG_DEFENSIVE, True)
-        else:
-            connection.set_authorizer(ignore_pragma)
+        connection.setconfig(sqlite3.SQLITE_DBCONFIG_DEFENSIVE, True)
         return connection
 
     monkeypatch.setattr(sqlite3.dbapi2, "connect", connect_defensively)

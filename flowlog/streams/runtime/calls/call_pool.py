@@ -367,7 +367,7 @@ class CallPool:
     def is_call_cancelled(self) -> bool:
         """Whether the pool has cancelled the call that asks.
 
-        `Task.cancelling` does not tell: a task group that fails on Python 3.11 leaves it raised.
+        `Task.cancelling` does not tell: code within the step may have left it raised.
         """
         return asyncio.current_task() in self._cancelled
 

@@ -10,6 +10,7 @@ would miss a step that is only slow now and then.
 from __future__ import annotations
 
 import random
+import sys
 import threading
 import time
 from collections import Counter
@@ -17,7 +18,6 @@ from dataclasses import dataclass, field
 from types import CodeType, FrameType, FunctionType
 from typing import Final
 
-from flowlog.base.thread_frames import current_frame_of
 from flowlog.streams.runtime.committer import Committer
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.steps.async_stage import AsyncStage
@@ -124,4 +124,4 @@ class Sampler:
         last_s = time.monotonic()
         while not self._is_closed.wait(jitter.uniform(*INTERVAL_S)):
             before_s, last_s = last_s, time.monotonic()
-            self._times.add(current_frame_of(self._watched), self._session, last_s - before_s)
+            self._times.add(sys._current_frames().get(self._watched), self._session, last_s - before_s)

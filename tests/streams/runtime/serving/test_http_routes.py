@@ -109,7 +109,7 @@ def test_bad_input_gets_a_clear_400(http, path, message):
 
 
 def test_a_forwarded_query_has_limits(http, monkeypatch):
-    deep = b"\x81\xa1x" + b"\x91" * 2_000_000  # Python 3.14 goes as deep as the stack allows.
+    deep = b"\x81\xa1x" + b"\x91" * 2_000_000  # Python goes as deep as the stack allows.
     assert request(http, "/v1/partitions", body=deep) == (400, "the request is nested too deeply")
     for module in http_requests, table_routes:
         monkeypatch.setattr(module, "BODY_BYTES_MAX", 10)
