@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from flowlog.base.extras import require
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
 __all__ = ["disable", "enable"]
 
-T = TypeVar("T")
 RawHeaders = Sequence[tuple[str, bytes | None]]
 
 tracer: Tracer | None = None
@@ -75,7 +74,7 @@ def attributes(operation: str, topic: str) -> dict[str, Any]:
     }
 
 
-def traced_send(
+def traced_send[T](
     tracer: Tracer, topic: str, headers: RawHeaders, send: Callable[[RawHeaders], Future[T]]
 ) -> Future[T]:
     """Send with the headers of a new span, which ends with the acknowledgement.

@@ -76,7 +76,7 @@ def of_files(who: str, root: Path) -> Sample:
 def _topic_role(folder: Path) -> str:
     try:
         topic = decode_partition_metadata((folder / PARTITION_METADATA).read_bytes()).topic
-    except (OSError, CorruptCheckpointError):
+    except OSError, CorruptCheckpointError:
         return "new topic "
     if topic.startswith("__"):
         return f"{topic} "

@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from flowlog.base.lazy import LazyModule
@@ -52,8 +52,8 @@ class Unit(NamedTuple):
         return ((topic_id, self.partition) for topic_id in self.topics)
 
 
-Holders: TypeAlias = dict[Unit, str]
-Score: TypeAlias = Callable[[str, Unit], bytes]
+type Holders = dict[Unit, str]
+type Score = Callable[[str, Unit], bytes]
 
 
 def assign(group: GroupSpec) -> Assignment:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from uuid import UUID
 
-Partition: TypeAlias = tuple[UUID, int]
-Assignment: TypeAlias = dict[str, set[Partition]]
+type Partition = tuple[UUID, int]
+type Assignment = dict[str, set[Partition]]
 """Partitions by member id, with an entry for every member."""
 
 
@@ -47,7 +47,7 @@ class TopicSpec(NamedTuple):
     partition_count: int
 
 
-Assignor: TypeAlias = Callable[[GroupSpec], Assignment]
+type Assignor = Callable[[GroupSpec], Assignment]
 
 
 def subscribers(group: GroupSpec) -> dict[UUID, list[str]]:

@@ -15,7 +15,7 @@ newest manifest and its `.newest` file, the previous backup appears to be the ne
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 from uuid import UUID
 
 import msgspec
@@ -31,7 +31,6 @@ MANIFESTS: Final = "backups"
 DATA: Final = "data"
 DATA_NAME: Final = r"^[0-9a-f-]+\.(log|checkpoint)\Z"
 
-T = TypeVar("T")
 PartitionKey = tuple[UUID, int]
 
 
@@ -136,7 +135,7 @@ def encode(document: Identity | Manifest) -> bytes:
     return msgspec.json.encode(_Envelope(FORMAT, crc32c(content), msgspec.Raw(content)))
 
 
-def decode(encoded: bytes, kind: type[T], path: str) -> T:
+def decode[T](encoded: bytes, kind: type[T], path: str) -> T:
     """Check and decode a JSON file. Raises DamagedError, or ConfigError for a newer format."""
     try:
         envelope = msgspec.json.decode(encoded, type=_Envelope)

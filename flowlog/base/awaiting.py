@@ -7,15 +7,13 @@ from collections import deque
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import anyio.to_thread
 
-T = TypeVar("T")
 
-
-async def result_of(future: Future[T], timeout_s: float | None = None) -> T:
+async def result_of[T](future: Future[T], timeout_s: float | None = None) -> T:
     """Await a future of `new_future`. Raises TimeoutError if it is not done in time."""
     if future.done():
         return future.result()

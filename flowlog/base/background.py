@@ -7,9 +7,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from math import inf
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 _LOOK_S: Final = 0.25
 
@@ -34,14 +32,14 @@ class FollowingEvent(threading.Event):
         return self.is_set()
 
 
-def new_future() -> Future[T]:
+def new_future[T]() -> Future[T]:
     """A future that a waiter cannot cancel: the work goes on anyway."""
     future = Future[T]()
     future.set_running_or_notify_cancel()
     return future
 
 
-def in_background(work: Callable[[], T], name: str) -> Future[T]:
+def in_background[T](work: Callable[[], T], name: str) -> Future[T]:
     """Start a thread. A long wait must not take a place in the host's thread pool."""
     future: Future[T] = new_future()
 

@@ -70,7 +70,7 @@ class HttpClient:
         default_port = 443 if tls else 80
         try:
             self._connection = _Connection(url.hostname or "", url.port or default_port, timeout_s)
-        except (HTTPException, ValueError):
+        except HTTPException, ValueError:
             raise ConnectionError("it is not HOST:PORT") from None
         self._connection.default_port = default_port  # The Host header leaves it out.
         self._connection.response_class = HttpResponse

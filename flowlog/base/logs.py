@@ -221,7 +221,7 @@ def _as_json(value: object) -> Any:
     """What JSON cannot hold, such as NaN or a cycle, becomes its `repr`."""
     try:
         return json.loads(json.dumps(value, default=str, allow_nan=False))
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return shortened(repr(value), ARGUMENT_MAX)
 
 

@@ -41,5 +41,5 @@ def _is_finished_file(found: Any) -> bool:
         return False
     try:
         return bool(found.closed or found.name in _STANDARD_STREAMS)
-    except (AttributeError, ValueError):  # It wraps no file, or has been detached.
+    except AttributeError, ValueError:  # It wraps no file, or has been detached.
         return False

@@ -109,7 +109,7 @@ def read_lines(
     keep_blank: bool = False,
     keep_invalid: bool = False,
     max_bytes: int = LINE_MAX_BYTES,
-) -> Generator[tuple[int, bytes], None, None]:
+) -> Generator[tuple[int, bytes]]:
     """Each line's number, and the line in UTF-8 without its end, as soon as it is complete.
 
     Lines end at LF or CRLF. If the first line ends at a lone CR, CR ends the others too; in other
@@ -231,7 +231,7 @@ def check_encoding(name: str) -> str:
     """
     try:
         "a".encode(name)  # Also refuses codecs that are not for text, such as base64.
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise ConfigError(
             f"{name!r} is not an encoding", hint="as in utf-8, utf-16, cp1252, latin-1, shift_jis"
         ) from None
@@ -265,7 +265,7 @@ def _undecodable(error: UnicodeError, place: str) -> EncodingError:
     return EncodingError(f"{place}: not {name} (byte 0x{error.object[error.start]:02x})")
 
 
-def read_chunks(path: str | os.PathLike[str]) -> Generator[bytes, None, None]:
+def read_chunks(path: str | os.PathLike[str]) -> Generator[bytes]:
     """The bytes as they arrive: `read1` does not wait for a full buffer."""
     is_stdin = os.fspath(path) == "-"
     with nullcontext(sys.stdin.buffer) if is_stdin else user_path(path).open("rb") as stream:

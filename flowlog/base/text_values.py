@@ -169,7 +169,7 @@ def parse_iso_time(text: str) -> int:
     try:
         moment = datetime.fromisoformat(f"{date}T{clock or '00'}{zone}")
         first, second = moment.timestamp(), moment.replace(fold=1).timestamp()
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise not_a_time from None
     if clock is not None and first != second:
         choices = [format_time(round(seconds * 1000)) for seconds in sorted((first, second))]

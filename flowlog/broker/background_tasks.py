@@ -11,7 +11,7 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeVarTuple
+from typing import Final
 
 import anyio
 
@@ -25,7 +25,6 @@ RECOVERED_S: Final = 600.0
 failure_counts: Final = Counter[str]()
 """How often this process's tasks have failed, by the name of the task's function."""
 
-Arguments = TypeVarTuple("Arguments")
 
 logger = logging.getLogger(__name__)
 
@@ -34,7 +33,9 @@ class HalfChangedError(FlowlogError):
     """The error raised when a change was interrupted, so that memory and disk may differ."""
 
 
-async def retrying(work: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments) -> None:
+async def retrying[*Arguments](
+    work: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments
+) -> None:
     """Run `work` until it returns, with a growing pause after each error. Raises as `attempt`."""
     pause_s = 0.0
     while True:
@@ -45,7 +46,9 @@ async def retrying(work: Callable[[*Arguments], Awaitable[object]], *arguments: 
         await anyio.sleep(pause_s)
 
 
-async def attempt(work: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments) -> bool:
+async def attempt[*Arguments](
+    work: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments
+) -> bool:
     """Run `work` once; return whether it succeeded. For work that its owner starts again.
 
     Raises:
@@ -77,7 +80,7 @@ def changing(name: str) -> Iterator[None]:
     """
     try:
         yield
-    except (KafkaError, OSError):
+    except KafkaError, OSError:
         raise
     except Exception as error:
         raise HalfChangedError(

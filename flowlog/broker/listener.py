@@ -114,7 +114,7 @@ class Listener:
         for _ in range(ACCEPTED_AT_ONCE):
             try:
                 sock, (address, *_) = listening.accept()
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return
             except ConnectionAbortedError:
                 continue

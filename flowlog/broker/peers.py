@@ -412,7 +412,7 @@ async def is_gone(address: Address) -> bool:
             _, writer = await asyncio.open_connection(*address)
     except ConnectionRefusedError:
         return True
-    except (TimeoutError, OSError):
+    except TimeoutError, OSError:
         return False
     writer.close()
     return False

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from flowlog.acls import canonical_host
 from flowlog.broker.admin.quotas import CLIENT, CONNECTIONS, IP, REQUEST_TIME, USER
@@ -22,8 +22,6 @@ TRACKED_MAX: Final = 20_000
 """Clients choose their ids. Beyond so many, the usage that was touched longest ago is forgotten."""
 SHORT_THROTTLES: Final = (REQUEST_TIME, CONNECTIONS)
 """These hold a client back for one window at most: a pause of the broker must not cost it more."""
-
-T = TypeVar("T")
 
 
 class Limit(NamedTuple):
@@ -92,7 +90,7 @@ class _Bucket:
     filled_ms: int = 0
 
 
-class _Accounts(Generic[T]):
+class _Accounts[T]:
     """An LRU cache of the usage state, of type `T`, of at most `TRACKED_MAX` accounts."""
 
     def __init__(self, new: Callable[[], T]) -> None:

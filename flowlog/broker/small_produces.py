@@ -135,7 +135,7 @@ class ProduceGroup:
                 now_ms=now_ms,
                 zstd_allowed=template.version >= produce.ZSTD_SINCE,
             )
-        except (KafkaError, OSError):
+        except KafkaError, OSError:
             for sender, request in self.requests:
                 sender.serve_alone(request.framed)
             return

@@ -162,7 +162,7 @@ def main(arguments: list[str] | None = None) -> int:
     except click.ClickException as error:
         report(_usage_error(error))
         return ExitCode.USAGE
-    except (KeyboardInterrupt, click.Abort):
+    except KeyboardInterrupt, click.Abort:
         return ExitCode.INTERRUPTED
     except BrokenPipeError:
         close_standard_output()

@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from importlib import import_module
 from math import inf
 from types import SimpleNamespace as Row
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .errors import (
     CANNOT_CONNECT,
@@ -28,8 +28,6 @@ from .permissions import Permission, for_user
 from .pin import ClusterPin
 from .settings import Address, ClientSettings
 from .wire_client import without_errors
-
-T = TypeVar("T")
 
 QUICK_TIMEOUT_S: Final = 2.0
 
@@ -148,7 +146,7 @@ class Cluster:
             if isinstance(found, ClientError) and found.code == NOT_ALLOWED:
                 raise found
 
-    def retry(self, call: Callable[[], T]) -> T:
+    def retry[T](self, call: Callable[[], T]) -> T:
         """Call again while it fails with a retriable error, up to the time limit.
 
         A partition has no leader for a moment when it is new, and when its leader changes.
@@ -163,7 +161,7 @@ class Cluster:
         nodes = {Address(b.host, b.port): b.node_id for b in self.wire.metadata(()).brokers}
         return int(nodes.get(address, -1))
 
-    def ask_coordinators(self, topic: str, call: Callable[[], T]) -> T:
+    def ask_coordinators[T](self, topic: str, call: Callable[[], T]) -> T:
         """Like `retry`, for a call that collects from every broker what it coordinates.
 
         No broker reports what is missing while a partition of the internal `topic` is offline
@@ -209,7 +207,9 @@ class Cluster:
         """Call it after a timeout: an AdminClient keeps asking a silent broker, also for metadata."""
         self.wire.reconnect()
 
-    def wait(self, future: Future[T], action: str, *needs: Permission, margin_s: float = 5.0) -> T:
+    def wait[T](
+        self, future: Future[T], action: str, *needs: Permission, margin_s: float = 5.0
+    ) -> T:
         """The result of an AdminClient's future; see `client_error` for what it raises.
 
         librdkafka times a request out; the margin only guards against a lost response.

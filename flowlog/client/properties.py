@@ -55,6 +55,6 @@ def exists(name: str) -> bool:
         Producer({name: "", "no.such.name": ""})  # The second name fails before a client starts.
     except KafkaException as error:
         return f'{UNKNOWN}"{name}"' not in error.args[0].str()
-    except (TypeError, ValueError, AttributeError):  # It takes a Python object.
+    except TypeError, ValueError, AttributeError:  # It takes a Python object.
         return False
     return True

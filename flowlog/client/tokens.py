@@ -149,7 +149,7 @@ def _with_expiry(text: str) -> tuple[str, float]:
         raise _no_token("a token is one word, with nothing before or after it")
     try:
         return token, float(claims_of(token)["exp"])
-    except (LookupError, ValueError, TypeError, OverflowError):
+    except LookupError, ValueError, TypeError, OverflowError:
         return token, time.time() + OPAQUE_LIFETIME_S
 
 
@@ -157,7 +157,7 @@ def claims_of(token: str) -> dict[str, Any]:
     """What a JWT says, unverified; nothing for another kind of token."""
     try:
         return dict(json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "==")))
-    except (LookupError, ValueError, TypeError, RecursionError):
+    except LookupError, ValueError, TypeError, RecursionError:
         return {}
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from flowlog.wire import messages
 
@@ -18,8 +18,6 @@ from .offsets import OffsetRange, Partition, available_ranges, offset_ranges
 from .permissions import Permission
 from .polling import TopicPart
 from .wire_client import without_errors
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +175,7 @@ def _change(cluster: Cluster, request: Any, versions: Range, verb: str, needed: 
     cluster.wire.ask(ANY, request, versions, action, needed, is_repeatable=False)
 
 
-def with_new_topic(cluster: Cluster, call: Callable[[], T]) -> T:
+def with_new_topic[T](cluster: Cluster, call: Callable[[], T]) -> T:
     """Like `Cluster.retry`, also after TOPIC_NOT_FOUND: some brokers may not know the topic yet."""
     return cluster.wire.retry(call, also_after=[TOPIC_NOT_FOUND])
 

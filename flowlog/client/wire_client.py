@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
@@ -39,9 +39,6 @@ from .pin import ClusterPin
 from .polling import TopicPart
 from .remedies import has_remedy
 from .settings import Address, ClientSettings
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 _IDLE_MAX: Final = 8
 _TURN_S: Final = 0.25
@@ -177,7 +174,7 @@ class WireClient:
             self._wait(brokers, lambda: responses)
         return responses[0]
 
-    def retry(
+    def retry[T](
         self, call: Callable[[], T], *, is_repeatable: bool = True, also_after: Collection[str] = ()
     ) -> T:
         """See `Cluster.retry`. `also_after`: codes of errors that are retriable for this call."""
@@ -278,14 +275,14 @@ class WireClient:
     ) -> Attempt:
         return Attempt(brokers, target, request, versions, check, timeout_s=self.settings.timeout_s)
 
-    def _finish(self, brokers: Brokers, attempts: Mapping[K, Attempt]) -> dict[K, Any]:
+    def _finish[K](self, brokers: Brokers, attempts: Mapping[K, Attempt]) -> dict[K, Any]:
         """Once a request has found its broker, its link keeps the time limit."""
         polls = {key: attempt.poll for key, attempt in attempts.items()}
         return self._poll_all(
             brokers, polls, lambda: all(sent.pending for sent in attempts.values())
         )
 
-    def _poll_all(
+    def _poll_all[K](
         self,
         brokers: Brokers,
         polls: Mapping[K, Callable[[], Any]],
@@ -344,7 +341,7 @@ class WireClient:
             on_wait(reason)
 
 
-def without_errors(outcomes: dict[K, Any]) -> dict[K, Any]:
+def without_errors[K](outcomes: dict[K, Any]) -> dict[K, Any]:
     """The outcomes of `ask_leaders` or `call_each`. Raises one that is an error."""
     raise_worst(outcome for outcome in outcomes.values() if isinstance(outcome, ClientError))
     return outcomes

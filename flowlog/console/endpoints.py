@@ -12,7 +12,7 @@ import logging
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeVar, get_origin, get_type_hints
+from typing import Annotated, Any, Final, get_origin, get_type_hints
 
 import anyio
 import anyio.to_thread
@@ -31,7 +31,6 @@ from .contexts import Contexts
 
 log: Final = logging.getLogger("flowlog.console")
 
-T = TypeVar("T")
 
 THREADS: Final = 16
 FEEDS_MAX: Final = 16
@@ -69,7 +68,7 @@ class Change:
     plan: Sequence[Any] = ()
 
 
-def paged(rows: Sequence[T], offset: int, limit: int) -> tuple[Sequence[T], dict[str, int]]:
+def paged[T](rows: Sequence[T], offset: int, limit: int) -> tuple[Sequence[T], dict[str, int]]:
     """One page, and the fields that say which. Past the end it is the last page."""
     offset = offset if offset < len(rows) else max(0, len(rows) - 1) // limit * limit
     return rows[offset : offset + limit], {"total": len(rows), "offset": offset, "limit": limit}
@@ -184,7 +183,7 @@ class Endpoints:
         host = request.url.hostname or ""
         return is_loopback(host) or host.endswith(".localhost")
 
-    async def _run(self, call: Callable[[], T], timeout_s: float | None = TIME_LIMIT_S) -> T:
+    async def _run[T](self, call: Callable[[], T], timeout_s: float | None = TIME_LIMIT_S) -> T:
         with anyio.move_on_after(timeout_s):
             return await anyio.to_thread.run_sync(
                 call, abandon_on_cancel=timeout_s is not None, limiter=self._threads

@@ -363,7 +363,7 @@ def _debezium_converter(declared: PartType) -> Callable[[Any, Any], dict[str, An
 def _json_or_text(data: bytes) -> Any:
     try:
         return from_json(data)
-    except (ValueError, ArithmeticError, msgspec.DecodeError, RecursionError):
+    except ValueError, ArithmeticError, msgspec.DecodeError, RecursionError:
         return _strict_text(data).removeprefix("\ufeff")
 
 

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Hashable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:  # An export as text must work without pyarrow.
     from .field_index import FieldIndex
 
-T = TypeVar("T")
 
 KEPT_S: Final = 60.0
 """A sample is taken again after so long. Until then, new fields and wider types restart a statement."""
@@ -28,7 +27,7 @@ class KnownTopics:
     def __init__(self) -> None:
         self._entries: dict[Hashable, tuple[float, Any]] = {}
 
-    def recent(self, key: Hashable, find: Callable[[], T], *, kept_s: float = KEPT_S) -> T:
+    def recent[T](self, key: Hashable, find: Callable[[], T], *, kept_s: float = KEPT_S) -> T:
         """The last result of `find` for this key, unless that is too old."""
         found_s, found = self._entries.pop(key, (0.0, None))
         if found is None or time.monotonic() - found_s > kept_s:

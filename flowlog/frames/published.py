@@ -214,7 +214,7 @@ def table_types(listed: Mapping[str, Any]) -> SourceTypes:
     """From a table's entry in a worker's list. The worker sends keys as text, and values as JSON."""
     try:
         key, value = (PartType.from_json(listed[f"{part}_type"]) for part in ("key", "value"))
-    except (KeyError, ValueError, FlowlogError):
+    except KeyError, ValueError, FlowlogError:
         return SourceTypes(
             warnings=["the worker is of another release, so the table's types are inferred"]
         )

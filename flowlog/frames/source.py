@@ -17,7 +17,7 @@ from .caveats import Caveat
 
 TIME: Final = pa.timestamp("us", "UTC")
 
-Batches = Generator[Any, None, None]
+Batches = Generator[Any]
 """Of `pyarrow.RecordBatch`. Close it to release its connections."""
 
 

@@ -4,10 +4,8 @@
 the checksum. Malformed records raise `ValueError`, and leave no partial result.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Buffer, Callable, Iterable, Sequence
 from typing import Any, TypedDict, final
-
-from typing_extensions import Buffer
 
 @final
 class Message:

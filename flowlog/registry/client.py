@@ -13,7 +13,7 @@ from base64 import b64encode
 from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from contextlib import closing, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 import msgspec
@@ -27,8 +27,6 @@ from flowlog.errors import ConfigError
 from .errors import Refusal, RefusedError, RegistryError
 from .schemas import Reference, Resolved, Schema, resolve
 from .waiting import Pending, this_thread
-
-T = TypeVar("T")
 
 log: Final = logging.getLogger("flowlog.registry")
 
@@ -147,13 +145,13 @@ class Registry:
             hint="register it there, or leave out register=False",
         )
 
-    def _kept(self, key: Hashable, ask: Callable[[], T]) -> T:
+    def _kept[T](self, key: Hashable, ask: Callable[[], T]) -> T:
         if key not in self._known:
             self._known[key] = ask() if this_thread.may_block else self._in_background(key, ask)
         found: T = self._known[key]
         return found
 
-    def _in_background(self, key: Hashable, ask: Callable[[], T]) -> T:
+    def _in_background[T](self, key: Hashable, ask: Callable[[], T]) -> T:
         """Raises `Pending` until the answer is there. Callers share a request."""
         new: Future[T] = Future()
         future: Future[T] = self._pending.setdefault(key, new)
@@ -172,7 +170,7 @@ class Registry:
         self._pending.pop(key, None)
         return future.result()
 
-    def _request(self, path: str, answer: type[T], body: Schema | None = None) -> T:
+    def _request[T](self, path: str, answer: type[T], body: Schema | None = None) -> T:
         """Send a request, with retries. Each request can be repeated safely."""
         deadline_s, pause_s = time.monotonic() + self._timeout_s, BACKOFF_S.first
         while True:
@@ -292,12 +290,12 @@ def named_registry(
     return Registry(url, timeout_s=timeout_s)
 
 
-def _read_answer(url: SplitResult, path: str, status: int, body: bytes, answer: type[T]) -> T:
+def _read_answer[T](url: SplitResult, path: str, status: int, body: bytes, answer: type[T]) -> T:
     try:
         if status == 200:
             return msgspec.json.decode(body, type=answer)
         failure = msgspec.json.decode(body, type=_Failure)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         if status == 200:  # As a proxy's page, or an answer that was cut off.
             raise _unavailable(url, f"its answer is not a registry's: {body[:80]!r}") from None
         failure = _Failure(status, body[:200].decode(errors="replace"))
@@ -320,7 +318,7 @@ def _unavailable(url: SplitResult, reason: str) -> RegistryError:
     )
 
 
-def get_from(registry: Registry, path: str, answer: type[T]) -> T:
+def get_from[T](registry: Registry, path: str, answer: type[T]) -> T:
     """A GET request whose answer is not kept. It is no method, because `Registry` is public."""
     return registry._request(path, answer)
 

@@ -74,7 +74,7 @@ class Decoder:
                 return Decoded("msgpack", as_json(msgspec.msgpack.decode(data)))
             name, schema = self.schema(schema_id := id_in(data))
             return Decoded(name, schema.to_json(data[HEAD_BYTES:]), schema_id)
-        except (FlowlogError, ValueError):
+        except FlowlogError, ValueError:
             raise
         except Exception as error:  # each library has errors of its own
             raise ValueError(f"{type(error).__name__}: {error}") from error

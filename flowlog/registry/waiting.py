@@ -9,11 +9,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .errors import RegistryError
-
-T = TypeVar("T")
 
 
 class Pending(BaseException):
@@ -37,7 +35,7 @@ class _ThisThread(threading.local):
 this_thread: Final = _ThisThread()
 
 
-def without_blocking(call: Callable[[], T]) -> T:
+def without_blocking[T](call: Callable[[], T]) -> T:
     """Make the call, but raise `Pending` where it would ask the registry."""
     this_thread.may_block = False
     try:

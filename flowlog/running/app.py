@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, overload
 
 from flowlog.base.extras import require
 from flowlog.base.platforms import naming_platform
@@ -18,8 +18,6 @@ from flowlog.streams.api.stream import Topic
 from flowlog.streams.durations import Duration
 from flowlog.streams.on_error import OnError
 from flowlog.streams.topology.graph.resources import Fakes
-
-V = TypeVar("V")
 
 if TYPE_CHECKING:
     import threading
@@ -32,7 +30,7 @@ if TYPE_CHECKING:
     from .summary import RunSummary
     from .worker_processes import Workers
 
-    class ViewResult(Table[Any, V], Stream[Any, V]):  # type: ignore[misc]  # Only the query tells which.
+    class ViewResult[V](Table[Any, V], Stream[Any, V]):  # type: ignore[misc]  # Only the query tells which.
         """The result of `App.view`, for type checkers: a table or a stream, with values of the type `V`."""
 
 
@@ -80,7 +78,7 @@ class App(DeclaredApp):
     """
 
     @overload
-    def view(
+    def view[V](
         self,
         name: str,
         sql: str,

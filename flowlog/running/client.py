@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError, FlowlogError
@@ -54,9 +54,6 @@ if TYPE_CHECKING:
 
     from flowlog.streams.runnable import RunnableApp
 
-K = TypeVar("K")
-V = TypeVar("V")
-C = TypeVar("C")
 
 Readable = Topic[Any, Any] | Table[Any, Any] | WindowedTable[Any, Any]
 
@@ -72,7 +69,7 @@ class Client:
         self._connection = connection
 
     @overload
-    def send(
+    def send[K, V](
         self,
         topic: Topic[K, V],
         value: V | type[Tombstone],
@@ -82,7 +79,7 @@ class Client:
         headers: Headers | None = None,
     ) -> Sent: ...
     @overload
-    def send(
+    def send[K, V](
         self,
         topic: Table[K, V] | GlobalTable[K, V],
         value: V | type[Tombstone] | None,
@@ -91,7 +88,7 @@ class Client:
         timestamp: int | datetime | None = None,
         headers: Headers | None = None,
     ) -> Sent: ...
-    def send(
+    def send[K, V](
         self,
         topic: Topic[K, V] | Table[K, V] | GlobalTable[K, V],
         value: V | type[Tombstone] | None,
@@ -130,7 +127,7 @@ class Client:
                 done.result()
 
     @overload
-    def get(
+    def get[K, V](
         self,
         table: Table[K, V],
         key: K,
@@ -140,7 +137,7 @@ class Client:
         wait: Duration = WAIT,
     ) -> V | None: ...
     @overload
-    def get(
+    def get[K, V](
         self,
         table: Aggregate[K, V],
         key: K,
@@ -150,7 +147,7 @@ class Client:
         after: After = None,
         wait: Duration = WAIT,
     ) -> V: ...
-    def get(
+    def get[K, V](
         self,
         table: Table[K, V] | Aggregate[K, V],
         key: K,
@@ -183,7 +180,7 @@ class Client:
         return reader.values([key], read_options(wait, stale_ok, after))[0]
 
     @overload
-    def get_many(
+    def get_many[K, V](
         self,
         table: Table[K, V],
         keys: Iterable[K],
@@ -193,7 +190,7 @@ class Client:
         wait: Duration = WAIT,
     ) -> list[V | None]: ...
     @overload
-    def get_many(
+    def get_many[K, V](
         self,
         table: Aggregate[K, V],
         keys: Iterable[K],
@@ -201,7 +198,7 @@ class Client:
         after: After = None,
         wait: Duration = WAIT,
     ) -> list[V]: ...
-    def get_many(
+    def get_many[K, V](
         self,
         table: Table[K, V] | Aggregate[K, V],
         keys: Iterable[K],
@@ -221,7 +218,7 @@ class Client:
         return reader.values(wanted, read_options(wait, stale_ok, after))
 
     @overload
-    def ask(
+    def ask[K, V](
         self,
         table: Table[K, V],
         key: K,
@@ -231,7 +228,7 @@ class Client:
         wait: Duration = WAIT,
     ) -> Answer[V | None]: ...
     @overload
-    def ask(
+    def ask[K, V](
         self,
         table: WindowedTable[K, V],
         key: K,
@@ -243,7 +240,7 @@ class Client:
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Answer[list[Window[V]]]: ...
-    def ask(
+    def ask[K, V](
         self,
         table: Table[K, V] | WindowedTable[K, V],
         key: K,
@@ -263,7 +260,7 @@ class Client:
         _refuse_options_of_windows(table, since=since, until=until, limit=limit)
         return reader.ask(key, options)
 
-    def windows(
+    def windows[K, V](
         self,
         table: WindowedTable[K, V],
         key: K,
@@ -291,7 +288,7 @@ class Client:
         return answer.value
 
     @overload
-    def scan(
+    def scan[K, V](
         self,
         table: Table[K, V],
         prefix: str | bytes = "",
@@ -304,7 +301,7 @@ class Client:
         wait: Duration = WAIT,
     ) -> Scan[tuple[K, V]]: ...
     @overload
-    def scan(
+    def scan[K, V](
         self,
         table: WindowedTable[K, V],
         prefix: str | bytes = "",
@@ -318,7 +315,7 @@ class Client:
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Scan[tuple[K, Window[V]]]: ...
-    def scan(
+    def scan[K, V](
         self,
         table: Table[K, V] | WindowedTable[K, V],
         prefix: str | bytes = "",
@@ -341,7 +338,7 @@ class Client:
             query, read_options(wait, stale_ok, after), limit, reader.after(after, wait)
         )
 
-    def find(
+    def find[K, V](
         self,
         index: Index[K, V],
         *values: object,
@@ -370,7 +367,7 @@ class Client:
             wait=wait,
         )
 
-    def top(
+    def top[K, V](
         self,
         ranking: Ranking[K, V],
         *group: object,
@@ -385,7 +382,7 @@ class Client:
         self._wait_for(after, ranking._node, wait, None)
         return bound._items(bound._rows(group, at, read_options(wait, stale_ok, after)))
 
-    def execute(
+    def execute[K, V, C](
         self,
         aggregate: Aggregate[K, V, C],
         key: K,
@@ -402,7 +399,7 @@ class Client:
         request = calls.request(key, command, id, expected_version, metadata)
         return calls.execute(request, to_ms(timeout) / 1000)
 
-    def history(
+    def history[K](
         self, aggregate: Aggregate[K, Any], key: K, *, after: int = 0, limit: int | None = None
     ) -> Iterator[HistoryEntry]:
         """Read a key's events; see `Aggregate.history`."""
@@ -410,7 +407,7 @@ class Client:
         calls = commands_of(self._connection, aggregate._node)
         return calls.history(key, self._queries(), after, limit)
 
-    def subscribe(
+    def subscribe[K, V](
         self, topic: Topic[K, V], *, start: Time = "now", timeout: Duration | None = None
     ) -> BlockingFeed[Record[K, V]]:
         """Follow a topic's records; see `Topic.subscribe`.
@@ -422,15 +419,15 @@ class Client:
         return BlockingFeed(self._connection, source, source.decode, timeout)
 
     @overload
-    def changes(
+    def changes[K, V](
         self, table: Table[K, V], *, snapshot: bool = False, timeout: Duration | None = None
     ) -> BlockingFeed[tuple[K, V | None]]: ...
     @overload
-    def changes(
+    def changes[K, V](
         self, table: WindowedTable[K, V], *, snapshot: bool = False, timeout: Duration | None = None
     ) -> BlockingFeed[tuple[Windowed[K], V | None]]: ...
     @overload
-    def changes(
+    def changes[K, V](
         self,
         table: Ranking[K, V],
         *group: object,
@@ -513,7 +510,7 @@ class Client:
             lambda: self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
         )
 
-    def _reader(self, table: Table[K, V] | WindowedTable[K, V]) -> Reader[K, V]:
+    def _reader[K, V](self, table: Table[K, V] | WindowedTable[K, V]) -> Reader[K, V]:
         self._check(table, Table | WindowedTable, "a table")
         return Reader(table._as_node(), self._queries())
 

@@ -201,7 +201,7 @@ class _AnnotationReader:
         if field.default is not NO_DEFAULT:
             try:
                 plain = msgspec.to_builtins(field.default, str_keys=True, enc_hook=self._dump)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 return None
             is_set = isinstance(field.default, abc.Set)
             return json.dumps(

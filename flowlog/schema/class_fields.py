@@ -93,6 +93,10 @@ def type_variables(annotation: Any, field: str) -> dict[Any, Any]:
     return own
 
 
+FILLED = TypeVar("FILLED")
+"""The type variable that flowlog puts into `Annotated` for `is_generic`."""
+
+
 def is_generic(hint: Any) -> bool:
     """Whether an annotation has a type variable. `Annotated[int, T]` says that `int` has filled one.
 

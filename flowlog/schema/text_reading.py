@@ -10,15 +10,13 @@ from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 from zoneinfo import ZoneInfo
 
 from flowlog.errors import ConfigError
 
 from . import spellings
 from .spellings import ANY, DATE_ORDERS
-
-T = TypeVar("T")
 
 Option = Literal["decimal", "dates"]
 CLOCK_CHANGES: Final = {
@@ -179,7 +177,9 @@ class TextReader:
             f"give {self._conventions.spelled(option, *readings)}",
         )
 
-    def _reading(self, readings: dict[str, T], convention: str | None, what: str, option: str) -> T:
+    def _reading[T](
+        self, readings: dict[str, T], convention: str | None, what: str, option: str
+    ) -> T:
         for own, reading in readings.items():
             if convention is None or own in (ANY, convention):
                 return reading

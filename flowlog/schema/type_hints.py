@@ -95,7 +95,11 @@ def _for_type_checkers(function: Any, locals_: Mapping[str, Any] | None) -> set[
     if isinstance(function, type):
         return set()
     guarded = _guarded_statements(_Scope(function, None).globals).keys()
-    written = _as_text(function) if guarded and _is_lazy(function) else _written(function)
+    written = (
+        get_annotations(function, format=Format.STRING)
+        if guarded and _is_lazy(function)
+        else _written(function)
+    )
     return {
         name
         for name, hint in function_hints(function, locals_, include_extras=True).items()

@@ -37,7 +37,7 @@ class Authority:
         """The authority with this key, among those of a trust store. Raises ValueError."""
         try:
             key = serialization.load_pem_private_key(key_pem.encode(), None)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             key = None
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ValueError("it is not an unencrypted ECDSA key in PEM")
@@ -116,7 +116,7 @@ def is_signed_by(pem: str, authority_pem: str) -> bool:
     )
     try:
         signed.verify_directly_issued_by(signer)
-    except (InvalidSignature, ValueError, TypeError):
+    except InvalidSignature, ValueError, TypeError:
         return False
     return True
 

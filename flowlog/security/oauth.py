@@ -103,5 +103,5 @@ class ClientTokens:
             response = json.loads(content)
             self._token = str(response["access_token"])
             self._renew_s = time.monotonic() + REUSED_SHARE * float(response.get("expires_in", 0))
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise OSError("the response has no token") from None

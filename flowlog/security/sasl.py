@@ -27,7 +27,7 @@ RENEW_SHARE: Final = 0.8
 
 Token = tuple[str, Mapping[str, str]]
 """A bearer token and the SASL extensions to send with it."""
-Exchange = Generator[bytes, bytes, None]
+Exchange = Generator[bytes, bytes]
 Requests = Generator[tuple[int, int, Any], Any, float]
 
 

@@ -84,7 +84,7 @@ class Store:
 
         try:
             yield
-        except (ValueError, TypeError, UnsupportedAlgorithm):
+        except ValueError, TypeError, UnsupportedAlgorithm:
             raise self._damage() from None
 
     def _blocks(self, contents: Contents) -> Iterator[tuple[bytes, bytes]]:

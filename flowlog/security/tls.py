@@ -223,7 +223,7 @@ def _load_authorities(context: ssl.SSLContext, store: Store, contents: Contents)
 
     try:
         context.load_verify_locations(cadata=store.certificates(contents).decode("ascii"))
-    except (ssl.SSLError, UnicodeError):
+    except ssl.SSLError, UnicodeError:
         raise ConfigError(f"cannot load {store}: a certificate is damaged") from None
     found = [
         Validity(

@@ -147,7 +147,7 @@ class LockedChild:
         """False if it has ended, or if earlier jobs have left too little memory for another."""
         return self._process.poll() is None and self._resident_bytes() < self._memory_bytes // 2
 
-    def run(self, job: LockedJob, check: Callable[[], None]) -> Generator[Any, None, None]:
+    def run(self, job: LockedJob, check: Callable[[], None]) -> Generator[Any]:
         """The job's replies. The child computes each only when it is asked for.
 
         If `check` raises or the memory is used up, the child is killed. Raises as `run_locked`.
@@ -178,7 +178,7 @@ class LockedChild:
                     raise _limit(f"the query needs over {self._memory_bytes >> 20} MiB of memory")
                 if self._pipe.poll(_POLL_S):
                     return self._pipe.recv_bytes()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             status = self._process.finish(kill_after_s=1)
             raise FlowlogError(
                 f"the query's process ended with status {status}",
@@ -192,7 +192,7 @@ class LockedChild:
     def _resident_bytes(self) -> int:
         try:
             pages = Path(f"/proc/{self._process.pid}/statm").read_text().split()[1]
-        except (OSError, IndexError):
+        except OSError, IndexError:
             return 0
         return int(pages) * os.sysconf("SC_PAGE_SIZE")
 

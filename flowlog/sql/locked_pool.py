@@ -42,7 +42,7 @@ class LockedPool:
 
     def run(
         self, settings: ClientSettings, job: LockedJob, check: Callable[[], None]
-    ) -> Generator[Any, None, None]:
+    ) -> Generator[Any]:
         """As `LockedChild.run`, after the jobs that came first. Close it to free the child."""
         child = self._wait_for_turn(settings, check)
         try:

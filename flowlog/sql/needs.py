@@ -128,7 +128,7 @@ def _document(connection: Any, call: str, text: str) -> Node:
         found: Node = json.loads(
             connection.execute(f"select system.main.{call}", [text]).fetchall()[0][0]
         )
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {"error": True}
     return found
 

@@ -15,7 +15,7 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import duckdb
 
@@ -39,8 +39,6 @@ from .row_versions import version_warnings
 from .stored_types import keys_in_other_case, stored_type_attempts
 from .text_uses import query_tree, wanted_text
 from .views import UNREAD, Views
-
-T = TypeVar("T")
 
 MEMORY_BYTES: Final = 1 << 30
 HELD_BYTES: Final = 32 << 20
@@ -151,7 +149,7 @@ class Session:
         if self._stopping.is_set():
             raise FlowlogError("the statement has ended")
 
-    def call(self, work: Callable[[], T]) -> T:
+    def call[T](self, work: Callable[[], T]) -> T:
         """Let DuckDB work in another thread, so that Ctrl-C is noticed at once and stops it."""
         future = Future[T]()  # Our own: Ctrl-C may come before `submit` returns one.
 
@@ -364,7 +362,7 @@ class Query:
     def _relation(self) -> Any:
         try:
             return self._connection.sql(self.text)
-        except (duckdb.BinderException, duckdb.CatalogException):
+        except duckdb.BinderException, duckdb.CatalogException:
             if self.is_select:
                 self._connection.execute(self.text)  # It fails too, and its error has the details.
             raise

@@ -87,7 +87,7 @@ def _is_pure(function: Any) -> bool:
     try:
         used = [known[step.argval] for step in steps if step.opname == "LOAD_GLOBAL"]
         used += [cell.cell_contents for cell in function.__closure__ or ()]
-    except (KeyError, ValueError):  # It is not defined yet.
+    except KeyError, ValueError:  # It is not defined yet.
         return False
     return all(step.opname.startswith(_HARMLESS) for step in steps) and all(map(_is_constant, used))
 

@@ -52,7 +52,7 @@ class FieldNameCheck:
     def _check(self, value: bytes) -> None:
         try:
             parsed = msgspec.json.decode(value)
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             return  # Whoever decodes the value reports that.
         if names := next(_misspellings(parsed, self._type), None):
             self._is_done = True

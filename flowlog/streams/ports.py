@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from flowlog.client.bounded import Clock as Clock
 from flowlog.client.bounded import LogAccess
@@ -29,8 +29,6 @@ from flowlog.streams.records import Headers
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.stored.positions import TaskPosition, decode_position
 from flowlog.streams.topology.topology import Topology
-
-T = TypeVar("T")
 
 BATCH_RECORDS: Final = 1_000  # a worker that has so many to process has a backlog
 OFFSET_UNKNOWN: Final = -1001
@@ -342,7 +340,7 @@ class Admin(LogAccess, Protocol):
 
     def describe_cluster(self) -> ClusterShape: ...
 
-    def in_background(self, call: Callable[[], T]) -> Future[T]:
+    def in_background[T](self, call: Callable[[], T]) -> Future[T]:
         """Make requests without waiting for them."""
 
     # Brokers

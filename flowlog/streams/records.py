@@ -16,9 +16,6 @@ from flowlog.streams.time_units import time_text, unit_advice
 
 log: Final = logging.getLogger("flowlog.streams")
 
-K = TypeVar("K")
-V = TypeVar("V")
-V_co = TypeVar("V_co", covariant=True)
 
 Headers = Sequence[tuple[str, bytes | None]]
 
@@ -42,13 +39,17 @@ class Tombstone:
     """
 
 
-class Rec(Generic[K, V_co]):
+Key = TypeVar("Key")
+Value_co = TypeVar("Value_co", covariant=True)
+
+
+class Rec(Generic[Key, Value_co]):  # noqa: UP046 - type checkers would infer that it is invariant
     """A value together with the key, timestamp or headers that a function wants to set."""
 
     __slots__ = ("headers", "key", "timestamp_ms", "value")
 
     def __init__(
-        self, value: V_co, key: K, timestamp_ms: int | None, headers: Headers | None
+        self, value: Value_co, key: Key, timestamp_ms: int | None, headers: Headers | None
     ) -> None:
         self.value = value
         self.key = key
@@ -56,7 +57,7 @@ class Rec(Generic[K, V_co]):
         self.headers = headers
 
 
-def rec(
+def rec[V, K](
     value: V,
     *,
     key: K = _KEEP,
@@ -145,7 +146,7 @@ def _warn_of_local_time() -> None:
 
 
 @dataclass(frozen=True, init=False)
-class Windowed(Generic[K]):
+class Windowed[K]:
     """A key together with its window, in milliseconds since 1970.
 
     `end` is exclusive, but inclusive for sessions and sliding windows. It is None where the reader

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
+from typing import TYPE_CHECKING, Any, Literal, Protocol, Self, cast, get_args, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams.api.event_sourcing import TIMEOUT, Aggregate
@@ -53,16 +53,13 @@ if TYPE_CHECKING:
     from flowlog.streams.api.app import DeclaredApp
     from flowlog.streams.connectors.protocols import Sink
 
-K = TypeVar("K")
-V = TypeVar("V")
-C = TypeVar("C")
 
 CrashPoint = Literal["now", "flushing", "flushed", "committed"]
 
 START_MS = 1_767_225_600_000  # 2026-01-01T00:00:00Z
 
 
-class _KeyedTable(Protocol[K, V]):
+class _KeyedTable[K, V](Protocol):
     """A table with keys `K` and values `V`, whose rows in this process can be read by key."""
 
     @property
@@ -112,7 +109,7 @@ class TestDriver:
 
     # Records
 
-    def send(
+    def send[K, V](
         self,
         topic: str | Topic[K, V] | Table[K, V] | GlobalTable[K, V],
         value: V | type[Tombstone] | None,
@@ -169,7 +166,7 @@ class TestDriver:
         self._last = name, row, self._write(name, row, partition)
         self._work()
 
-    def execute(
+    def execute[K, V, C](
         self,
         aggregate: Aggregate[K, V, C],
         key: K,
@@ -185,7 +182,7 @@ class TestDriver:
         request = calls.request(key, command, id, expected_version, metadata)
         return calls.execute(request, to_ms(TIMEOUT) / 1000)
 
-    def state(
+    def state[K, V](
         self,
         aggregate: Aggregate[K, V],
         key: K,
@@ -196,7 +193,7 @@ class TestDriver:
         """Like `Aggregate.get`."""
         return aggregate._getter(key, at, version)()
 
-    def history(
+    def history[K](
         self, aggregate: Aggregate[K, Any], key: K, *, after: int = 0, limit: int | None = None
     ) -> list[HistoryEntry]:
         """Like `Aggregate.history`."""
@@ -254,10 +251,10 @@ class TestDriver:
         self._worker.run()
 
     @overload
-    def read(self, topic: Topic[K, V]) -> list[Record[K, V]]: ...
+    def read[K, V](self, topic: Topic[K, V]) -> list[Record[K, V]]: ...
     @overload
     def read(self, topic: str | Sink) -> list[Record[Any, Any]]: ...
-    def read(self, topic: str | Topic[K, V] | Sink) -> list[Record[K, V]]:
+    def read[K, V](self, topic: str | Topic[K, V] | Sink) -> list[Record[K, V]]:
         """The records written to a topic since the last `read`, by partition.
 
         Given a sink of `fl.io`, or its name, those that it would get. The sink itself does not run.
@@ -360,7 +357,7 @@ class TestDriver:
 
     # Tables
 
-    def table(self, table: _KeyedTable[K, V]) -> LocalView[K, V]:
+    def table[K, V](self, table: _KeyedTable[K, V]) -> LocalView[K, V]:
         """A table's contents: `t.table(word_counts)["kafka"]`."""
         if not hasattr(type(table), "local"):
             raise ConfigError(
@@ -369,7 +366,7 @@ class TestDriver:
             )
         return table.local
 
-    def windows(
+    def windows[K, V](
         self,
         table: WindowedTable[K, V],
         key: K,
@@ -380,13 +377,13 @@ class TestDriver:
         """A key's windows; see `WindowedTable.windows`."""
         return table.local.windows(key, since=since, until=until)
 
-    def find(self, index: Index[K, V], *values: object, **options: Any) -> list[tuple[K, V]]:
+    def find[K, V](self, index: Index[K, V], *values: object, **options: Any) -> list[tuple[K, V]]:
         """Keys and rows; it takes the arguments of `Index.find`."""
         check_part(self._app, index, Index, "an index")
         self._load_tables()
         return list(index.find(*values, **options))
 
-    def top(
+    def top[K, V](
         self, ranking: Ranking[K, V], *group: object, at: Time | None = None
     ) -> list[tuple[K, V]]:
         """Like `Ranking.get`."""

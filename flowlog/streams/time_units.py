@@ -24,7 +24,7 @@ def unit_advice(value: object) -> str:
     """The unit that a number, or its digits, seems to have, and the fix; "" if none fits."""
     try:
         number = float(value)  # type: ignore[arg-type]
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return ""
     for unit, per_ms, fix in _UNITS:
         if _FIRST_MS <= number / per_ms < _LAST_MS and (per_ms != 1 or type(value) is not int):

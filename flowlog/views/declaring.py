@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
@@ -48,7 +48,6 @@ from .time_plan import Timing
 
 GivenFunctions = Iterable[Callable[..., Any]] | Mapping[str, Callable[..., Any]]
 Find = Callable[[str], Source]
-T = TypeVar("T")
 
 
 def add_view(
@@ -125,7 +124,7 @@ def add_view(
     )
 
 
-def _guessing_times_if_needed(add: Callable[..., T], find: Find, has_grace: bool) -> T:
+def _guessing_times_if_needed[T](add: Callable[..., T], find: Find, has_grace: bool) -> T:
     """Call `add` with the sources as declared, or else with guessed event times.
 
     A view that can do without the times of steps keeps that plan, because it may be stored.

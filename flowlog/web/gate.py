@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import anyio
 import anyio.to_thread
@@ -22,8 +22,6 @@ from flowlog.client.access.people import UNRESTRICTED, Actor, DeniedError, Neede
 from flowlog.client.errors import AUTH_FAILED, NOT_ALLOWED, ClientError
 from flowlog.errors import FlowlogError
 from flowlog.security.audit import Audit
-
-T = TypeVar("T")
 
 CALLER: Final = "flowlog.caller"
 """The key of a request's `Caller` in its scope."""
@@ -75,7 +73,7 @@ class Caller:
             await self.in_thread(lambda: self.require(rule(given)))
         self.admitted = rule, given
 
-    async def in_thread(self, ask: Callable[[], T]) -> T:
+    async def in_thread[T](self, ask: Callable[[], T]) -> T:
         """Run a call that asks the cluster.
 
         Such calls have their own threads, so probes and metrics never wait for them.

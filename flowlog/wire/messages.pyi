@@ -3276,7 +3276,8 @@ class txn_offset_commit:
         class TxnOffsetCommitRequestTopic:
             topic_id: UUID | None
             partitions: Sequence[txn_offset_commit.request.TxnOffsetCommitRequestPartition]
-            def __init__(self, *, topic_id: UUID | None = ..., partitions: Sequence[txn_offset_commit.request.TxnOffsetCommitRequestPartition] = ...) -> None: ...
+            name: str
+            def __init__(self, *, topic_id: UUID | None = ..., partitions: Sequence[txn_offset_commit.request.TxnOffsetCommitRequestPartition] = ..., name: str = ...) -> None: ...
         class TxnOffsetCommitRequest:
             transactional_id: str
             group_id: str
@@ -3295,7 +3296,8 @@ class txn_offset_commit:
         class TxnOffsetCommitResponseTopic:
             topic_id: UUID | None
             partitions: Sequence[txn_offset_commit.response.TxnOffsetCommitResponsePartition]
-            def __init__(self, *, topic_id: UUID | None = ..., partitions: Sequence[txn_offset_commit.response.TxnOffsetCommitResponsePartition] = ...) -> None: ...
+            name: str
+            def __init__(self, *, topic_id: UUID | None = ..., partitions: Sequence[txn_offset_commit.response.TxnOffsetCommitResponsePartition] = ..., name: str = ...) -> None: ...
         class TxnOffsetCommitResponse:
             throttle_time_ms: int
             topics: Sequence[txn_offset_commit.response.TxnOffsetCommitResponseTopic]

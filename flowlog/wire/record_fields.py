@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 from uuid import UUID
 
 from .primitives import uvarint
@@ -117,8 +117,6 @@ class FieldReader:
         return {self.uvarint(): self.raw(self.uvarint()) for _ in range(self.uvarint())}
 
 
-T = TypeVar("T")
-
 VERSION_0: Final = b"\x00\x00"
 NO_TAGS: Final = b"\x00"
 
@@ -146,7 +144,7 @@ def tagged(number: int, data: bytes) -> bytes:
     return b"\x01" + uvarint(number) + uvarint(len(data)) + data
 
 
-def array(items: Iterable[T], encode: Callable[[T], bytes]) -> bytes:
+def array[T](items: Iterable[T], encode: Callable[[T], bytes]) -> bytes:
     encoded = [encode(item) for item in items]
     return uvarint(len(encoded) + 1) + b"".join(encoded)
 
@@ -155,7 +153,7 @@ def int32s(values: Iterable[int]) -> bytes:
     return array(values, lambda value: integer(value, 4))
 
 
-def read_array(fields: FieldReader, decode: Callable[[FieldReader], T]) -> list[T]:
+def read_array[T](fields: FieldReader, decode: Callable[[FieldReader], T]) -> list[T]:
     return [decode(fields) for _ in range(fields.array_count(compact=True))]
 
 

@@ -12,7 +12,7 @@ def _has_extended_attributes() -> bool:
     with tempfile.NamedTemporaryFile() as file:
         try:
             os.setxattr(file.name, "user.test", b"")
-        except (AttributeError, OSError):
+        except AttributeError, OSError:
             return False
     return True
 

@@ -146,7 +146,7 @@ async def test_random_frames_never_reach_a_bug(
             with anyio.move_on_after(2):
                 try:
                     await client.receive_frame()
-                except (anyio.EndOfStream, anyio.BrokenResourceError):
+                except anyio.EndOfStream, anyio.BrokenResourceError:
                     continue
     assert [r.getMessage() for r in caplog.records if r.levelno >= logging.ERROR] == []
     async with await RawClient.connect(broker.bootstrap) as client:

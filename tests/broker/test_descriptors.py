@@ -83,7 +83,7 @@ async def wait_until_it_takes_a_client(bootstrap: str) -> None:
                 async with await RawClient.connect(bootstrap) as client:
                     assert await read(client, "orders") == [b"0"]
                     return
-            except (anyio.EndOfStream, anyio.BrokenResourceError):
+            except anyio.EndOfStream, anyio.BrokenResourceError:
                 await anyio.sleep(0.05)
 
 

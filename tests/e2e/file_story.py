@@ -522,7 +522,7 @@ def main() -> int:
             os.environ["XDG_STATE_HOME"] = folder
             try:
                 print(seed, "; ".join(play(seed, folder, arguments.runs)), flush=True)
-            except (Exception, pytest.fail.Exception):
+            except Exception, pytest.fail.Exception:
                 traceback.print_exc()
                 failed_count += 1
     print(f"{arguments.seeds - failed_count} seeds passed, and {failed_count} failed")

@@ -137,7 +137,7 @@ class KafkaNode(BrokerProcess):
                 break
             try:
                 self._ask()
-            except (OSError, ClosedError):
+            except OSError, ClosedError:
                 time.sleep(0.1)
             else:
                 return

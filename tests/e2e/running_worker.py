@@ -86,7 +86,7 @@ class RunningWorker:
                 raise self.error
             try:
                 return reached()
-            except (URLError, ConnectionError):  # It restarts, or its error comes next.
+            except URLError, ConnectionError:  # It restarts, or its error comes next.
                 return False
 
         wait_until(is_reached, what=what)

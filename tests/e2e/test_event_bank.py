@@ -87,7 +87,7 @@ class Bank:
                         return (await accounts.execute(key, command, id=id, timeout="2s")).events
                     except fl.Reject as rejection:
                         return rejection.reason
-                    except (fl.OutcomeUnknown, ClientError):
+                    except fl.OutcomeUnknown, ClientError:
                         continue
 
         async def run():

@@ -112,7 +112,7 @@ def test_acknowledged_progress_survives_a_kill(broker: BrokerProcess) -> None:
                     sent += 1
                     advance(connection, topic_id, sent)
                     acknowledged = sent
-            except (ClosedError, OSError):
+            except ClosedError, OSError:
                 pass
             killer.join()
             connection.close()

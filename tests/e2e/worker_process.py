@@ -117,7 +117,7 @@ class WorkerProcess:
                 if error.code in (404, 503):
                     return None
                 raise
-        except (URLError, ConnectionError, TimeoutError):
+        except URLError, ConnectionError, TimeoutError:
             return None
 
     @property

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from hashlib import sha256
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 from unittest.mock import patch
 
 from crc32c import crc32c
@@ -20,8 +20,6 @@ from tests.fakes.simulation import Process, World
 FAULTS: Final = ("fails", "loses the reply", "applies late", "repeats")
 """The last is a client library's retry after a lost reply."""
 LATE_MAX_S: Final = 3.0
-
-T = TypeVar("T")
 
 
 class SimulatedStore:
@@ -66,7 +64,7 @@ class SimulatedStore:
         else:
             self._world.after(self.delay_max_s * self._world.random.random() ** 3, arrive)
 
-    def _request(self, operation: str, path: str, apply: Callable[[], T]) -> T:
+    def _request[T](self, operation: str, path: str, apply: Callable[[], T]) -> T:
         self.requests[operation] += 1
         fault = self.fault_of(operation, path)
         if fault == "applies late":

@@ -62,7 +62,7 @@ def test_the_file_keeps_its_acl(path):
     acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
     try:
         os.setxattr(path, "system.posix_acl_access", acl)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         pytest.skip("the file system has no ACLs")
     replace_rows(path, ("b", 2))
     for file in path, *path.parent.glob(".*/keys-*"):

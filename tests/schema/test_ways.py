@@ -129,7 +129,7 @@ def test_each_type_loads_back_from_our_own_files(kind, name, tmp_path, broker):
     for way in [*product(["export", "sql"], ["csv", "jsonl"]), ("export", "parquet")]:
         try:
             assert loaded_back(*way, trip) == trip.rows, way
-        except (msgspec.DecodeError, ValueError):
+        except msgspec.DecodeError, ValueError:
             refused.add(" ".join(way))
     assert refused == NOT_LOADED_BACK.get(name, set())
 

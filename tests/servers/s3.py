@@ -132,6 +132,6 @@ class S3Server:
             if not self.client.list_buckets().get("Buckets"):
                 self.client.create_bucket(Bucket=BUCKET)
             self.client.put_object(Bucket=BUCKET, Key="ready", Body=b"yes")
-        except (BotoCoreError, ClientError):
+        except BotoCoreError, ClientError:
             return False
         return True

@@ -492,7 +492,7 @@ class SimulatedBroker:
                 finish(self.fetcher.handle_out_of_range(peer, followed))
             else:
                 self.fetcher.take(followed, row)
-        except (KafkaError, OSError):
+        except KafkaError, OSError:
             return
 
     async def _offset_of(self, followed: Followed, leader: int) -> Any:
@@ -525,7 +525,7 @@ class SimulatedBroker:
         )
         try:
             result = partition.append(batch, now_ms=self.clock.now_ms())
-        except (KafkaError, OSError):
+        except KafkaError, OSError:
             return
         self.waiting.append(Produced(partition, result.last_offset, value, sequence))
 

@@ -3,7 +3,6 @@
 This module must not import `annotations` from `__future__`, which would make them strings.
 """
 
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -18,8 +17,6 @@ if TYPE_CHECKING:
     from decimal import Decimal
 
     from _typeshed import Incomplete as Missing
-
-
 
 
 def results(app, value):

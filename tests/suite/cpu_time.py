@@ -30,7 +30,7 @@ def _ticks_of_running_descendants():
         try:
             with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
                 fields = file.read().rpartition(b")")[2].split()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # The process has just ended, and counts for its parent from now on.
         children[int(fields[1])].append(int(pid))
         ticks[int(pid)] = sum(map(int, fields[11:15]))  # its own time, and its ended children's

@@ -109,7 +109,7 @@ class BusyRun(against_duckdb.Run):
                 self._first_app = self._app(list(self.queries)[:-1])
                 app = self._app(self.queries, backfilled=list(self.queries)[-1])
                 app.topology()
-            except (TopologyError, fl.ConfigError):  # It takes a rebuild, or has nothing to fill.
+            except TopologyError, fl.ConfigError:  # It takes a rebuild, or has nothing to fill.
                 self._first_app = None
             else:
                 return app

@@ -146,7 +146,7 @@ class Run:
         """
         try:
             rows = self.database.answer(self.sql, data)
-        except (duckdb.InvalidInputException, duckdb.DataError):
+        except duckdb.InvalidInputException, duckdb.DataError:
             return None
         backwards = {x: {-key: one[key] for key in reversed(one)} for x, one in data.items()}
         if len(self.database.answer(self.sql, backwards)) != len(rows):

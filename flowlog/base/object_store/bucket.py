@@ -15,7 +15,7 @@ from contextlib import closing, contextmanager, suppress
 from email.utils import parsedate_to_datetime
 from math import inf
 from time import monotonic, sleep
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 import boto3
@@ -61,9 +61,6 @@ _WRONG_SETTINGS: Final = (
     exceptions.ProfileNotFound,
 )
 """boto3 raises these before it sends anything. Missing credentials may come later, from a role."""
-
-
-T = TypeVar("T")
 
 
 class _Clients(NamedTuple):
@@ -406,7 +403,7 @@ def _describe(error: Exception) -> str:
     return name if isinstance(error, ValueError) else f"{name}: {error}"  # It may quote a token.
 
 
-def _paced(write: Callable[[], T]) -> T:
+def _paced[T](write: Callable[[], T]) -> T:
     """Some servers allow one write a second to a key. boto3 repeats it sooner, or not at all."""
     for _ in range(WRITE_ATTEMPTS - 1):
         try:

@@ -9,7 +9,7 @@ group that queue up behind a request in flight are sent as one request. Source:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 from uuid import UUID
 from weakref import WeakValueDictionary
 
@@ -42,8 +42,6 @@ GIVE_UP_S: Final = 20.0
 BACKOFF_S: Final = Backoff(0.02, 0.5)
 CONNECTIONS: Final = 4
 """Connections per broker: a group's request queues behind a quarter of the other groups."""
-
-R = TypeVar("R")
 
 
 class ClusterShareStates:
@@ -93,7 +91,7 @@ class ClusterShareStates:
             key, lambda persister: persister.summary(key, leader_epoch=leader_epoch)
         )
 
-    async def _request(
+    async def _request[R](
         self, key: SharePartitionKey, operation: Callable[[SharePersister], Awaitable[R]]
     ) -> R:
         until_s, pause_s = anyio.current_time() + GIVE_UP_S, BACKOFF_S.first

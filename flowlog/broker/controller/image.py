@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
-from typing import Final, TypeVar
+from typing import Final
 from uuid import UUID
 
 from flowlog.acls import AclIndex, acl_of
@@ -463,10 +463,7 @@ class MetadataImage:
             del self.quotas[entity]
 
 
-T = TypeVar("T")
-
-
-def _put(values: dict[str, T], key: str, value: T | None) -> None:
+def _put[T](values: dict[str, T], key: str, value: T | None) -> None:
     """Set the key, or remove it if the value is None."""
     if value is None:
         values.pop(key, None)
@@ -474,7 +471,7 @@ def _put(values: dict[str, T], key: str, value: T | None) -> None:
         values[key] = value
 
 
-def _new(value: T | None, old: T) -> T:
+def _new[T](value: T | None, old: T) -> T:
     """The new value, or the old one if the change leaves it unset."""
     return old if value is None else value
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -211,10 +211,7 @@ def _with_new(known: tuple[int, ...], nodes: Collection[int]) -> tuple[int, ...]
     return tuple(dict.fromkeys((*known, *nodes)))
 
 
-V = TypeVar("V")
-
-
-def _if_new(new: V, old: V) -> V | None:
+def _if_new[V](new: V, old: V) -> V | None:
     return None if new == old else new
 
 

@@ -6,7 +6,6 @@ The *image* is the cluster's metadata in memory, as built from the metadata log.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Generic, TypeAlias, TypeVar
 from uuid import UUID
 
 from flowlog.broker.admin.configs import ConfigAdmin
@@ -17,7 +16,7 @@ from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.coordinator_topics import OFFSETS
 from flowlog.broker.groups.context import GroupConfig, GroupSettings, MigrationPolicy, Topic
 
-GroupValues: TypeAlias = Mapping[str, ConfigValue]
+type GroupValues = Mapping[str, ConfigValue]
 
 
 def group_config(config: BrokerConfig) -> GroupConfig:
@@ -67,10 +66,7 @@ class ImageTopics:
         return self._names
 
 
-S = TypeVar("S")
-
-
-class SettingsCache(Generic[S]):
+class SettingsCache[S]:
     """A cache of each group's settings, of type `S`. It is cleared when the metadata changes.
 
     Every heartbeat and every share fetch reads them.

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Mapping, Set
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from flowlog.wire.record_fields import FieldReader, string
 
@@ -23,7 +23,7 @@ NO_USER_DATA: Final = b"\xff\xff\xff\xff"
 
 _INT32: Final = struct.Struct(">i")
 
-ByName: TypeAlias = Mapping[str, Set[int]]
+type ByName = Mapping[str, Set[int]]
 """Partitions by the topic's name."""
 
 NOTHING_OWNED: Final[ByName] = {}

@@ -12,7 +12,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -69,8 +68,6 @@ from .share_coordinator import ShareGroupCoordinator
 from .views import ConsumerGroupView, GroupView
 
 logger = logging.getLogger(__name__)
-
-R = TypeVar("R")
 
 
 class GroupCoordinator(Coordinator[GroupShard]):
@@ -306,7 +303,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
             rows += (group.listing() for group in shard.machine.groups.values())
         return rows
 
-    def _write(
+    def _write[R](
         self, group_id: str, decide: Decide[GroupShard, R], failed: Callable[[ErrorCode], R]
     ) -> Answer[R]:
         """Execute a request whose response has an error code but no error message."""

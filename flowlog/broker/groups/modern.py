@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from typing import Final, Generic, NamedTuple, Protocol, Self, TypeVar
+from typing import Final, NamedTuple, Protocol, Self
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -39,13 +39,7 @@ class Subscriber(Protocol):
     def topics(self) -> frozenset[str]: ...
 
 
-V = TypeVar("V")
-M = TypeVar("M", bound=Subscriber)
-A = TypeVar("A")
-Own = TypeVar("Own")
-
-
-class ModernState(Generic[M, A, Own]):
+class ModernState[M: Subscriber, A, Own]:
     """A group's durable state: its members by id, with their current and target assignments.
 
     `M` is the member metadata, `A` the current assignment, `Own` the record specific to this group
@@ -127,7 +121,7 @@ def topic_ids(names: Iterable[str], topics: Topics) -> frozenset[UUID]:
     return frozenset(topic.topic_id for topic in found if topic is not None)
 
 
-def put(values: dict[str, V], key: str, value: V | None) -> None:
+def put[V](values: dict[str, V], key: str, value: V | None) -> None:
     """Set the key, or remove it if the value is None."""
     if value is None:
         values.pop(key, None)
@@ -206,7 +200,7 @@ class Timers:
 UNSEEN: Final = -1
 
 
-class ModernGroup(Generic[M, A, Own]):
+class ModernGroup[M: Subscriber, A, Own]:
     """A consumer or share group: its durable state, plus its timers and rebalance reasons.
 
     The type parameters are those of `ModernState`.

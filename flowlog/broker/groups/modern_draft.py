@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Generic, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 from kio.schema.errors import ErrorCode
 
@@ -21,7 +21,7 @@ from flowlog.errors import KafkaError
 
 from .context import Topics
 from .group import Rebalance
-from .modern import UNSEEN, A, M, ModernGroup, Own, Waiting
+from .modern import UNSEEN, ModernGroup, Subscriber, Waiting
 from .records.modern import (
     AssignmentRecord,
     EpochRecord,
@@ -54,10 +54,10 @@ class HeartbeatResult(NamedTuple):
     assignment: Target | None = None
 
 
-HeartbeatDecision: TypeAlias = Decision[HeartbeatResult, GroupsRecord]
+type HeartbeatDecision = Decision[HeartbeatResult, GroupsRecord]
 
 
-class ModernDraft(Generic[M, A, Own]):
+class ModernDraft[M: Subscriber, A, Own]:
     """A working copy of a group's state, which collects changes and the records that produce them.
 
     `M` is the member metadata, `A` the current assignment, `Own` the record specific to this group type.

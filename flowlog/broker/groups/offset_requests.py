@@ -12,7 +12,7 @@ Source: `OffsetMetadataManager` in apache/kafka, group-coordinator.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -31,7 +31,7 @@ from .offsets import missing_group_error, row_error, to_record
 from .requests import CommitRequest, CommitResult, FetchedOffsets, WantedOffsets
 from .shard import GroupShard
 
-CommitDecision: TypeAlias = Decision[CommitResult, GroupsRecord]
+type CommitDecision = Decision[CommitResult, GroupsRecord]
 
 NO_OFFSETS: Final[Mapping[int, CommittedOffset]] = {}
 NO_EPOCH: Final = -1

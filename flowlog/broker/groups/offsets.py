@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from kio.schema.errors import ErrorCode
 
@@ -27,8 +27,8 @@ from .context import GroupConfig
 from .group import Group
 from .requests import NO_RETENTION, CommitRequest, CommitRow
 
-Row: TypeAlias = tuple[str, int]  # topic and partition
-Key: TypeAlias = tuple[str, str, int]  # group, topic and partition
+type Row = tuple[str, int]  # topic and partition
+type Key = tuple[str, str, int]  # group, topic and partition
 NO_PRODUCERS: Final[frozenset[int]] = frozenset()
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
@@ -134,10 +134,6 @@ RULES: Final[Mapping[type, Callable[[Any, Any], None]]] = {
     GroupRecord: replay_classic,
     **dict.fromkeys((layout.record_type for layout in codec.FORMATS), replay_modern),
 }
-
-
-R = TypeVar("R")
-Rec = TypeVar("Rec")
 
 
 class GroupShard:
@@ -369,7 +365,7 @@ class GroupShard:
             self.context.unwritten_groups.clear()
             raise
 
-    def _with_deadline(self, group_id: str, decision: Decision[R, Rec]) -> Decision[R, Rec]:
+    def _with_deadline[R, Rec](self, group_id: str, decision: Decision[R, Rec]) -> Decision[R, Rec]:
         """Update the group's deadline, now and after the write's callback.
 
         Discard a new group when its first write fails.

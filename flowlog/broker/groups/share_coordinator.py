@@ -12,7 +12,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 from uuid import UUID
 
 import anyio
@@ -73,9 +73,8 @@ class GroupLocks:
 
 logger = logging.getLogger("flowlog.broker.groups")
 
-R = TypeVar("R")
 
-Shard: TypeAlias = ShardRuntime[GroupShard]
+type Shard = ShardRuntime[GroupShard]
 
 STATES_AT_ONCE: Final = 100
 NOTHING_TO_DELETE: Final = "There is no offset information to delete."
@@ -318,7 +317,7 @@ def _add(created: dict[UUID, NamedPartitions], topic: Topic, partition: int) -> 
     created[topic.topic_id] = before._replace(partitions=before.partitions | {partition})
 
 
-async def gather_results(
+async def gather_results[R](
     keys: Iterable[SharePartitionKey], call: Callable[[SharePartitionKey], Awaitable[R]]
 ) -> dict[SharePartitionKey, R | KafkaError]:
     """Collect each key's result or error, concurrently: the states may be on another broker."""

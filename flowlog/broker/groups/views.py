@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Generic, NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple
 from uuid import UUID
 
 from flowlog.broker.groups.classic.group import ClassicGroup, GroupState
@@ -16,7 +16,7 @@ from flowlog.broker.groups.share.simple_assignor import SIMPLE
 
 from .context import Topics
 from .group import Rebalance
-from .modern import A, M, ModernGroup, Own
+from .modern import ModernGroup, Subscriber
 
 
 class MemberView(NamedTuple):
@@ -74,10 +74,7 @@ class TopicRow(NamedTuple):
     partitions: Sequence[int]
 
 
-V = TypeVar("V")
-
-
-class ModernGroupView(NamedTuple, Generic[V]):
+class ModernGroupView[V](NamedTuple):
     """A snapshot of a consumer group or a share group. `V` is the type of its members' snapshots."""
 
     group_id: str
@@ -89,7 +86,7 @@ class ModernGroupView(NamedTuple, Generic[V]):
     rebalances: tuple[Rebalance, ...]  # the last ones, oldest first
 
 
-def _describe(
+def _describe[M: Subscriber, A, Own, V](
     group: ModernGroup[M, A, Own], assignor: str, members: Iterable[V]
 ) -> ModernGroupView[V]:
     return ModernGroupView(
@@ -119,7 +116,7 @@ class ConsumerMemberView(NamedTuple):
     target: tuple[TopicRow, ...]
 
 
-ConsumerGroupView: TypeAlias = ModernGroupView[ConsumerMemberView]
+type ConsumerGroupView = ModernGroupView[ConsumerMemberView]
 
 
 def describe_consumer_group(group: ConsumerGroup) -> ConsumerGroupView:
@@ -168,7 +165,7 @@ class ShareMemberView(NamedTuple):
     assigned: tuple[TopicRow, ...]
 
 
-ShareGroupView: TypeAlias = ModernGroupView[ShareMemberView]
+type ShareGroupView = ModernGroupView[ShareMemberView]
 
 
 def describe_share_group(group: ShareGroup) -> ShareGroupView:

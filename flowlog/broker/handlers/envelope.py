@@ -34,7 +34,7 @@ async def handle(request: Any, context: RequestContext) -> Any:
     try:
         answer = await _handle_embedded(request.request_data, _sender(request, context), context)
         return m.EnvelopeResponse(response_data=answer)
-    except (KafkaError, ProtocolError):
+    except KafkaError, ProtocolError:
         return m.EnvelopeResponse(error_code=ErrorCode.invalid_request)
 
 

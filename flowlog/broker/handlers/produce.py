@@ -108,7 +108,9 @@ def handle(
         return _handle_transactional(request, request.transactional_id, context)
     uncommitted: list[Appended] = []
     deferred: list[Batch] = []
-    results = [_append_topic(topic, request, context, uncommitted, deferred) for topic in request.topics]
+    results = [
+        _append_topic(topic, request, context, uncommitted, deferred) for topic in request.topics
+    ]
     if not uncommitted and not deferred:
         return _answer(request, context, results)
     needs_task = bool(deferred)

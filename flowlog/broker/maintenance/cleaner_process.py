@@ -38,7 +38,7 @@ class CleanerProcess:
     def __init__(self) -> None:
         self._process: asyncio.subprocess.Process | None = None
 
-    async def clean(self, job: CleaningJob) -> AsyncGenerator[CleanedGroup, None]:
+    async def clean(self, job: CleaningJob) -> AsyncGenerator[CleanedGroup]:
         """Yield each cleaned group. The caller must swap it in before taking the next.
 
         Raises:

@@ -9,11 +9,9 @@ and an answer that comes too late cannot be taken for the next one.
 from __future__ import annotations
 
 import socket
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
-
-T = TypeVar("T")
 
 STATUS: Final = b"s"
 METRICS: Final = b"m"
@@ -31,7 +29,7 @@ class Status(NamedTuple):
     """The client properties with which the registry connects as this node, if it can."""
 
 
-def ask(channel: socket.socket, question: bytes, answer_type: type[T], *, timeout_s: float) -> T:
+def ask[T](channel: socket.socket, question: bytes, answer_type: type[T], *, timeout_s: float) -> T:
     """Ask from any thread. Raises OSError if no whole answer comes."""
     ours, theirs = socket.socketpair()
     with ours:

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from time import perf_counter
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 SLICE_S: Final = 0.001
 
@@ -18,7 +16,7 @@ class Slices:
     def __init__(self) -> None:
         self._until_s = perf_counter() + SLICE_S
 
-    async def of(self, items: Iterable[T]) -> AsyncIterator[T]:
+    async def of[T](self, items: Iterable[T]) -> AsyncIterator[T]:
         """The items, with a pause whenever a slice is used up. Pass a copy of what may change."""
         for item in items:
             if perf_counter() > self._until_s:

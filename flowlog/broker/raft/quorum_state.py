@@ -96,7 +96,7 @@ class StateFile:
         try:
             line = read_file(self._files, self._committed_path)
             offset = int(line.partition(b" ")[0])
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0
         return offset if line == _committed_line(offset) else 0
 

@@ -9,7 +9,6 @@ Each function finds nothing to do when it is called again.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TypeVar
 from uuid import UUID
 
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -24,8 +23,6 @@ from flowlog.broker.share_partitions.state.shard import ShareStateShard
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.transactions import records
 from flowlog.broker.transactions.transaction import Transaction
-
-Rec = TypeVar("Rec")
 
 
 def read_transactions(log: PartitionLog) -> dict[bytes, Transaction]:
@@ -61,7 +58,7 @@ def rewind_share_groups(
     return [shard.encode(record) for record in shard.rewind_to_ends(ends, Now(0, now_ms)).records]
 
 
-def _replay(machine: Machine[Rec], entries: Iterable[LogEntry]) -> None:
+def _replay[Rec](machine: Machine[Rec], entries: Iterable[LogEntry]) -> None:
     for entry in entries:
         if (record := machine.decode(entry)) is not None:
             machine.replay(record)

@@ -224,7 +224,7 @@ def _correct_last_epoch(log: PartitionLog, leader_epoch: int) -> None:
     epoch, start_offset = log.epochs.entries[-1]
     try:
         batch = log.reader.read(start_offset, max_bytes=0)
-    except (KafkaError, StorageError):
+    except KafkaError, StorageError:
         return  # The next reader reports it.
     if not batch or end_offset_of(batch) != log.log_end_offset:
         return

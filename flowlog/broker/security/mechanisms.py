@@ -140,7 +140,7 @@ class ScramExchange:
         try:
             text = message.decode()
             return self._first(text) if self._credential is None else self._final(text)
-        except (ScramException, ValueError):
+        except ScramException, ValueError:
             if self._credential is None:
                 raise RefusedError("a malformed message") from None
             self._check_unchanged(self._credential)

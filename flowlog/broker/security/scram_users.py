@@ -64,7 +64,7 @@ def read_initial_users(config: BrokerConfig) -> list[Credential]:
     for number, line in enumerate(map(str.strip, lines), 1):
         try:
             users += [_parse(line)] if line and not line.startswith("#") else []
-        except (ValueError, KeyError):  # Their text may quote the password.
+        except ValueError, KeyError:  # Their text may quote the password.
             raise ConfigError(
                 f"{name}, line {number}: this is no SCRAM credential",
                 hint="write SCRAM-SHA-512=[name=admin,password=secret]; iterations, if given, are"

@@ -13,12 +13,9 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import lru_cache
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 from kio.schema.errors import ErrorCode
-
-R = TypeVar("R")
-Rec = TypeVar("Rec")
 
 UNANSWERED: Final = object()
 
@@ -30,7 +27,7 @@ class Now(NamedTuple):
     wall_ms: int  # for what is stored: milliseconds since 1970, UTC
 
 
-class Reply(Generic[R]):
+class Reply[R]:
     """A response of type `R` that is set once, now or later. The machine sets it; the runtime awaits it."""
 
     __slots__ = ("_listener", "_value")
@@ -62,7 +59,7 @@ class Reply(Generic[R]):
         self._listener = listener
 
 
-class Decision(NamedTuple, Generic[R, Rec]):
+class Decision[R, Rec](NamedTuple):
     """A state machine's result for a request or timer: a response (`R`), and records (`Rec`) to write.
 
     `response` is sent once `records` are committed. A `Reply` is sent when it is answered, so a
@@ -102,7 +99,7 @@ class CoordinatorMarker(NamedTuple):
     transaction_version: int = 0
 
 
-LogEntry: TypeAlias = CoordinatorRecord | CoordinatorMarker
+type LogEntry = CoordinatorRecord | CoordinatorMarker
 
 
 class CommitLog(Protocol):
@@ -143,7 +140,7 @@ class CommitLog(Protocol):
         ...
 
 
-class Machine(Protocol[Rec]):
+class Machine[Rec](Protocol):
     """The interface of one shard's state machine, whose records have the type `Rec`.
 
     Only `replay` changes what is durable, live and at load alike.
@@ -182,10 +179,7 @@ class Machine(Protocol[Rec]):
         ...
 
 
-K = TypeVar("K", bound=Hashable)
-
-
-class DeadlineQueue(Generic[K]):
+class DeadlineQueue[K: Hashable]:
     """A priority queue of keys of type `K`, ordered by their deadlines.
 
     Each key has at most one deadline, in milliseconds of the monotonic clock.

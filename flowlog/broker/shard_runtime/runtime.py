@@ -18,7 +18,7 @@ import enum
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final
 
 import anyio
 from anyio.lowlevel import checkpoint
@@ -30,8 +30,7 @@ from flowlog.errors import KafkaError
 
 from .machine import CommitLog, Decision, Machine, Now, Reply
 
-R = TypeVar("R")
-Answer: TypeAlias = R | Awaitable[R]
+type Answer[R] = R | Awaitable[R]
 """A response, available now or once the records it depends on are committed."""
 
 COMMIT_TIMEOUT_SECONDS: Final = 5.0  # Kafka's offsets.commit.timeout.ms
@@ -61,7 +60,7 @@ class Write:
         self.finished.set()
 
 
-async def wait_committed(write: Write, response: R) -> R:
+async def wait_committed[R](write: Write, response: R) -> R:
     """The response, once the records that it depends on are committed.
 
     Raises:
@@ -76,7 +75,7 @@ async def wait_committed(write: Write, response: R) -> R:
     return response
 
 
-async def wait_answered(reply: Reply[R]) -> R:
+async def wait_answered[R](reply: Reply[R]) -> R:
     """Wait for a parked request's response. The machine's deadlines guarantee one.
 
     It may be ready already: a request read together with this one can complete it.
@@ -124,10 +123,9 @@ def client_error(error: KafkaError | OSError) -> ErrorCode:
 
 logger = logging.getLogger(__name__)
 
-M = TypeVar("M", bound=Machine[Any])
 
-Decide: TypeAlias = Callable[[M, Now], Decision[R, Any]]
-Failed: TypeAlias = Callable[[KafkaError], R]
+type Decide[M: Machine[Any], R] = Callable[[M, Now], Decision[R, Any]]
+type Failed[R] = Callable[[KafkaError], R]
 
 REPLAY_SLICE: Final = 500  # records replayed between yields to the event loop
 
@@ -142,7 +140,7 @@ class ShardState(enum.Enum):
     CLOSED = "closed"
 
 
-class ShardRuntime(Generic[M]):
+class ShardRuntime[M: Machine[Any]]:
     """The runner of one shard's state machine, of type `M`.
 
     It has the shard's log, and the writes that wait to be committed.
@@ -234,7 +232,7 @@ class ShardRuntime(Generic[M]):
             raise KafkaError(ErrorCode.coordinator_load_in_progress)
         raise KafkaError(ErrorCode.not_coordinator)
 
-    def execute(self, decide: Decide[M, R]) -> Answer[R]:
+    def execute[R](self, decide: Decide[M, R]) -> Answer[R]:
         """Decide, write and answer.
 
         A decision without records waits for earlier writes: it may rest on them, and they are
@@ -249,7 +247,7 @@ class ShardRuntime(Generic[M]):
         self._report_deadline()
         return self.read(decision.response)
 
-    def write(self, decision: Decision[R, Any]) -> Answer[R]:
+    def write[R](self, decision: Decision[R, Any]) -> Answer[R]:
         """Write the machine's latest decision; return its response or an awaitable of it.
 
         Raises:
@@ -269,7 +267,7 @@ class ShardRuntime(Generic[M]):
         """
         self._carry_out(decision)
 
-    def read(self, response: R) -> Answer[R]:
+    def read[R](self, response: R) -> Answer[R]:
         """Return a response about durable state once that state is committed."""
         if not self._uncommitted:
             return response
@@ -347,7 +345,7 @@ class ShardRuntime(Generic[M]):
             self._on_deadline(deadline_ms)
 
 
-def answer_or_error(attempt: Callable[[], Answer[R]], failed: Failed[R]) -> Answer[R]:
+def answer_or_error[R](attempt: Callable[[], Answer[R]], failed: Failed[R]) -> Answer[R]:
     """The answer of `attempt`; if it fails, now or when awaited, `failed` builds the response."""
     try:
         answer = attempt()
@@ -356,13 +354,13 @@ def answer_or_error(attempt: Callable[[], Answer[R]], failed: Failed[R]) -> Answ
     return _wait_or_fail(answer, failed) if isinstance(answer, Awaitable) else answer
 
 
-async def _wait_or_fail(answer: Awaitable[R], failed: Failed[R]) -> R:
+async def _wait_or_fail[R](answer: Awaitable[R], failed: Failed[R]) -> R:
     try:
         return await answer
     except KafkaError as error:
         return failed(error)
 
 
-async def result_of(answer: Answer[R]) -> R:
+async def result_of[R](answer: Answer[R]) -> R:
     """The answer, waited for if it comes later."""
     return await answer if isinstance(answer, Awaitable) else answer

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import anyio
 from anyio.abc import TaskGroup
@@ -76,10 +76,7 @@ class DeadlineTimer:
             self._wake.set()
 
 
-M = TypeVar("M", bound=Machine[Any])
-
-
-class Shards(Generic[M]):
+class Shards[M: Machine[Any]]:
     """The shards that this broker leads, by partition. `M` is the type of their state machines.
 
     Deadlines and delayed commits are handled only while `run` runs.
@@ -253,7 +250,7 @@ class Shards(Generic[M]):
             self._tasks.start_soon(retrying, function)
 
 
-class Coordinator(Generic[M]):
+class Coordinator[M: Machine[Any]]:
     """Base class of the group, transaction and share state coordinators; `M` is a shard's state machine.
 
     `run` is its background task; `load` and `unload` follow the leadership of the topic's partitions.

@@ -33,7 +33,7 @@ import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from flowlog.broker.storage.files.environment import DirectoryHealth
@@ -57,8 +57,6 @@ from flowlog.broker.storage.files.text_formats import (
 from flowlog.errors import ConfigError
 
 from .partition_log import PartitionLog
-
-T = TypeVar("T")
 
 RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 LOG_STARTS: Final = "log-start-offset-checkpoint"
@@ -114,7 +112,9 @@ def read_offsets(files: FileSystem, directory: str, name: str) -> dict[LogKey, i
     return _read_by_log(files, f"{directory}/{name}", int)
 
 
-def _read_by_log(files: FileSystem, path: str, parse: Callable[[str], T]) -> dict[LogKey, T] | None:
+def _read_by_log[T](
+    files: FileSystem, path: str, parse: Callable[[str], T]
+) -> dict[LogKey, T] | None:
     try:
         rows = decode_checkpoint(read_file(files, path), fields=3)
         return {
@@ -321,7 +321,7 @@ def read_clock_ahead(files: FileSystem, directory: str) -> tuple[int, int] | Non
     try:
         [row] = decode_checkpoint(read_file(files, f"{directory}/{CLOCK_AHEAD}"), fields=2)
         return int(row[0]), int(row[1])
-    except (CorruptCheckpointError, ValueError, OSError):
+    except CorruptCheckpointError, ValueError, OSError:
         return None
 
 
@@ -331,7 +331,7 @@ def topic_of(files: FileSystem, directory: str) -> str | None:
         return decode_partition_metadata(
             read_file(files, f"{directory}/{PARTITION_METADATA}")
         ).topic
-    except (CorruptCheckpointError, OSError):
+    except CorruptCheckpointError, OSError:
         return None
 
 

@@ -617,7 +617,7 @@ class LogDirectory:
         try:
             data = read_file(self.files, f"{path}/{PARTITION_METADATA}")
             identity = decode_partition_metadata(data)
-        except (CorruptCheckpointError, FileNotFoundError):
+        except CorruptCheckpointError, FileNotFoundError:
             return None
         return identity if is_valid_topic(identity.topic) else None
 

@@ -222,7 +222,7 @@ class LogReader:
                     read_max_bytes=read_max_bytes,
                     passes_empty=False,
                 )
-            except (KafkaError, OSError):
+            except KafkaError, OSError:
                 break  # The reader is told when it gets there.
             if not isinstance(found, bytes) or has_records(found):
                 return found

@@ -382,7 +382,7 @@ class PartitionLog:
             try:
                 batch = _client_batch(encoded, config, now_ms, zstd_allowed, False)
                 is_plain = batch.producer_id < 0 or self._is_next_of_producer(batch, producer_ids)
-            except (KafkaError, NeedsThreadError):
+            except KafkaError, NeedsThreadError:
                 is_plain = False
             if not is_plain:
                 base_offsets.append(None)

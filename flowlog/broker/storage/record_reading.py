@@ -18,7 +18,7 @@ import signal
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from anyio import to_thread
 from kio.schema.errors import ErrorCode
@@ -54,7 +54,7 @@ WINDOW_MAX_BYTES: Final = 8 * 1024 * 1024
 WIDE_WINDOW_CONTENT_MAX_BYTES: Final = 16 * 1024 * 1024
 """The decompressed size limit for wider windows; a window fills only as content is decoded."""
 
-Chunks = Generator[bytes, None, None]
+Chunks = Generator[bytes]
 
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 
@@ -149,8 +149,6 @@ def _widest_window(data: bytes) -> int:
     return widest
 
 
-T = TypeVar("T")
-
 RECORDS_HERE_MAX: Final = 1000
 BYTES_HERE_MAX: Final = 64 * 1024
 """Decompressed size. Both bounds correspond to about a millisecond."""
@@ -179,7 +177,7 @@ class TimestampOffset(NamedTuple):
     leader_epoch: int
 
 
-async def in_thread(work: Callable[[], T], environment: StorageEnvironment) -> T:
+async def in_thread[T](work: Callable[[], T], environment: StorageEnvironment) -> T:
     """Run `work` in one of the threads that read records.
 
     An error comes back as a value. Raised through the thread's future it would be in a reference
@@ -194,7 +192,7 @@ async def in_thread(work: Callable[[], T], environment: StorageEnvironment) -> T
     return result
 
 
-def _caught(work: Callable[[], T]) -> T | Exception:
+def _caught[T](work: Callable[[], T]) -> T | Exception:
     try:
         return work()
     except Exception as error:
@@ -238,7 +236,7 @@ def _checked_natively(
             return None
         try:
             body = decompress(batch.codec, blob, max_bytes=max_bytes)
-        except (CorruptBatchError, DecompressedTooLargeError):
+        except CorruptBatchError, DecompressedTooLargeError:
             return None
     largest_ms = check_natively(batch, config.record_rules, body, now_ms)
     if largest_ms is None:

@@ -348,7 +348,7 @@ class LogRecovery:
                 if located.header.base_offset < next_offset:
                     return False
                 next_offset = located.header.next_offset
-        except (CorruptIndexError, CorruptBatchError, FileNotFoundError):
+        except CorruptIndexError, CorruptBatchError, FileNotFoundError:
             return not segment.size_bytes and self._adopt_empty(segment)
         if self._closed_at not in (0, next_offset):
             if not self._continues_at(self._closed_at, segments):

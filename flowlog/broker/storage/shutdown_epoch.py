@@ -41,7 +41,7 @@ def take_epoch(files: FileSystem, directory: str, logs: Sequence[PartitionLog]) 
         [(epoch, digest)] = decode_checkpoint(data, fields=2)
         is_intact = digest == _digest(logs) and not any(log.has_damage for log in logs)
         return int(epoch) if is_intact else -1
-    except (CorruptCheckpointError, ValueError):
+    except CorruptCheckpointError, ValueError:
         return -1
 
 

@@ -12,7 +12,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import anyio
 
@@ -35,8 +35,6 @@ GROWTH: Final = 4
 TIMEOUT_S: Final = 30.0
 ROOM_WAIT_S: Final = 0.05
 KEEP_MS: Final = 60_000
-
-T = TypeVar("T")
 
 
 class Downloads:
@@ -76,7 +74,7 @@ class Downloads:
             for task in self._tasks.values():
                 task.cancel()
 
-    def start(
+    def start[T](
         self, key: object, work: Callable[..., Coroutine[Any, Any, T]], *arguments: object
     ) -> asyncio.Task[T]:
         """Start a task that outlives its caller, unless one runs under that key."""

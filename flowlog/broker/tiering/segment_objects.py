@@ -17,7 +17,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from operator import attrgetter
 from struct import Struct
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 from crc32c import crc32c
@@ -37,8 +37,6 @@ MAGIC: Final = b"FLTS"
 VERSION: Final = 1
 _BLOCK: Final = Struct(">qqqI")
 
-T = TypeVar("T")
-
 
 class DamagedObjectError(ObjectStoreError):
     """The error raised when an object in the store is missing, or is not as it was written."""
@@ -57,7 +55,7 @@ def seal(value: object) -> bytes:
     return MAGIC + crc32c(rest).to_bytes(4) + rest
 
 
-def unseal(store: ObjectStore, path: str, content: bytes, kind: type[T]) -> T:
+def unseal[T](store: ObjectStore, path: str, content: bytes, kind: type[T]) -> T:
     """Decode the `content` of an object. Raises ObjectStoreError."""
     if len(content) < 10 or content[:8] != MAGIC + crc32c(content[8:]).to_bytes(4):
         raise DamagedObjectError(store, path, "is damaged: its checksum does not match")

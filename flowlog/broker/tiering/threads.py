@@ -7,15 +7,13 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import anyio
 
 from flowlog.base.object_store import ObjectStoreError
 
 TIMEOUT_S: Final = 60.0
-
-T = TypeVar("T")
 
 
 class StoreThreads:
@@ -27,7 +25,7 @@ class StoreThreads:
     def __init__(self, count: int) -> None:
         self._free = asyncio.Semaphore(count)
 
-    async def run(
+    async def run[T](
         self, function: Callable[..., T], *arguments: object, timeout_s: float = TIMEOUT_S
     ) -> T:
         """Call `function` in a thread, which goes on and stays counted if the caller gives up.
@@ -45,7 +43,7 @@ class StoreThreads:
             return await future
         raise ObjectStoreError(f"remote storage has not answered for {timeout_s:.0f} s")
 
-    def _finish(self, future: asyncio.Future[T], result: T, error: Exception | None) -> None:
+    def _finish[T](self, future: asyncio.Future[T], result: T, error: Exception | None) -> None:
         self._free.release()
         if future.done():
             return

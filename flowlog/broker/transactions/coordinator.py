@@ -28,7 +28,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
-from typing import TypeVar
 
 import anyio
 from kio.schema.errors import ErrorCode
@@ -55,8 +54,6 @@ from .requests import AddPartitions, End, Ended, Filters, Initialize, Initialize
 from .shard import TransactionShard
 from .transaction import EPOCH_BUMP_SINCE, Producer, TopicPartition, TransactionConfig
 from .transitions import request_error
-
-R = TypeVar("R")
 
 
 class TransactionCoordinator(Coordinator[TransactionShard]):
@@ -234,7 +231,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
 
     # Internals.
 
-    def _write(
+    def _write[R](
         self,
         transactional_id: str,
         decide: Decide[TransactionShard, R],
@@ -254,7 +251,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
 
         return answer_or_error(attempt, lambda error: failed(error.error_code))
 
-    def _write_now(
+    def _write_now[R](
         self,
         shard: ShardRuntime[TransactionShard],
         transactional_id: str,
@@ -266,7 +263,9 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         self._marker_sender.send()
         return answer
 
-    async def _write_later(self, transactional_id: str, decide: Decide[TransactionShard, R]) -> R:
+    async def _write_later[R](
+        self, transactional_id: str, decide: Decide[TransactionShard, R]
+    ) -> R:
         """First wait for pending markers or a producer id."""
         await self._marker_sender.wait_for(transactional_id)
         while True:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol
 
 import anyio
 from anyio.abc import TaskGroup
@@ -23,8 +23,8 @@ from .transaction import TopicPartition, Transaction, TransactionState
 
 logger = logging.getLogger(__name__)
 
-Partitions: TypeAlias = Collection[TopicPartition]
-Outcomes: TypeAlias = Mapping[TopicPartition, ErrorCode]
+type Partitions = Collection[TopicPartition]
+type Outcomes = Mapping[TopicPartition, ErrorCode]
 
 SETTLED: Final = frozenset(
     {
@@ -82,7 +82,7 @@ WAIT_SECONDS: Final = 0.5
 """How long a request waits for a completing transaction before the client must retry."""
 BACKOFF_S: Final = Backoff(0.1, 5.0)
 
-FindShard: TypeAlias = Callable[[str], ShardRuntime[TransactionShard]]
+type FindShard = Callable[[str], ShardRuntime[TransactionShard]]
 
 
 class Ending(NamedTuple):

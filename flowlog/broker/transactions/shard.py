@@ -11,7 +11,7 @@ are written.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from kio.schema.errors import ErrorCode
 
@@ -30,8 +30,6 @@ from .records import TransactionRecord
 from .requests import AddPartitions, End, Ended, Initialize, Initialized
 from .transaction import Producer, TopicPartition, Transaction, TransactionConfig, TransactionState
 from .transitions import add_partitions, complete, end, fence, initialize, verify
-
-R = TypeVar("R")
 
 RETRY_MS: Final = 1_000
 TOMBSTONES_MAX: Final = 1_000  # in one batch
@@ -207,7 +205,7 @@ class TransactionShard:
         after = decided.producer_after if decided.bumps_epochs else ()
         return self._written(request.transactional_id, decided, Ended(ErrorCode.none, *after), now)
 
-    def confirmed(
+    def confirmed[R](
         self, transactional_id: str, decision: Decision[R, TransactionRecord]
     ) -> Decision[R, TransactionRecord]:
         """Make a decision without records (a retry, a rejection) prove that this is the coordinator.
@@ -231,7 +229,7 @@ class TransactionShard:
         completed = complete(ended, now_ms=now.wall_ms)
         return Decision(None, (TransactionRecord(transactional_id, completed),))
 
-    def _written(
+    def _written[R](
         self, transactional_id: str, transaction: Transaction, answer: R, now: Now
     ) -> Decision[R, TransactionRecord]:
         """Build the decision that writes the transaction, with its commit callback."""

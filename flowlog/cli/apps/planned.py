@@ -18,7 +18,7 @@ from flowlog.cli.common.loading import load_app, require_code
 from flowlog.cli.common.output import Column, emit
 from flowlog.errors import ConfigError
 from flowlog.streams.control.commands.connector_removal import prepare_removal
-from flowlog.streams.control.commands.driver import P, PlannedCommand, R, run_command
+from flowlog.streams.control.commands.driver import PlannedCommand, run_command
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
@@ -34,7 +34,7 @@ def plan_options(function: Callable[..., None]) -> Callable[..., None]:
     return click.option("-y", "--yes", is_flag=True, help="Do not ask.")(function)
 
 
-def carry_out(
+def carry_out[P, R](
     command: PlannedCommand[P, R], name: str, warning: str, *, yes: bool, dry_run: bool
 ) -> R:
     """Run a command whose plan has been shown. A dry run exits here."""

@@ -89,7 +89,7 @@ class _Imports:
     def __init__(self, file: Path) -> None:
         try:
             self._tree = ast.parse(file.read_bytes())
-        except (SyntaxError, ValueError, OSError):  # The import reports it.
+        except SyntaxError, ValueError, OSError:  # The import reports it.
             self._tree = ast.Module([], [])
         self.names = set(_absolute_imports(self._tree))
         self.level = max(map(_level, ast.walk(self._tree)))

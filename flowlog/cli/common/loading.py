@@ -45,7 +45,7 @@ class AppTarget:
         with _import_path(Path.cwd()):
             try:
                 spec = importlib.util.find_spec(self.module.partition(".")[0])
-            except (ImportError, ValueError):
+            except ImportError, ValueError:
                 return None
         if spec is None or spec.origin is None:
             return None

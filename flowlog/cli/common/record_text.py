@@ -204,7 +204,7 @@ def _bytes_of(fields: Mapping[str, Any], name: str) -> bytes | None:
     if encoded is not None:
         try:
             return base64.b64decode(encoded, validate=True)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise _invalid(f"{name}_base64 is not base64") from None
     value = fields.get(name)
     if value is None:

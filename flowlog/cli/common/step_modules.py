@@ -266,7 +266,7 @@ def _parsed(path: Path) -> list[ast.stmt]:
     try:
         with warnings.catch_warnings(action="ignore"):  # of invalid escapes, for example
             return ast.parse(path.read_bytes()).body
-    except (SyntaxError, ValueError, OSError, RecursionError):
+    except SyntaxError, ValueError, OSError, RecursionError:
         return []
 
 

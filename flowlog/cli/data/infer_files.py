@@ -245,7 +245,7 @@ class FileSurvey:
             try:
                 if at not in errors:
                     values.append(from_json(row))
-            except (ValueError, ArithmeticError, msgspec.DecodeError, RecursionError):
+            except ValueError, ArithmeticError, msgspec.DecodeError, RecursionError:
                 errors[at] = ValueError("it is not JSON")
         if errors and name not in self._warned:
             self._warned.add(name)

@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from flowlog.client.records import OutgoingRecord
 
     from .produce_writer import BatchLoader
-
-T = TypeVar("T")
 
 
 class ProduceCommand(LocalCommand):
@@ -379,7 +377,7 @@ def _splitter(separator: bytes) -> Callable[[bytes], OutgoingRecord]:
     return split
 
 
-def _at_line(convert: Callable[[T], OutgoingRecord], given: T, number: int) -> OutgoingRecord:
+def _at_line[T](convert: Callable[[T], OutgoingRecord], given: T, number: int) -> OutgoingRecord:
     try:
         return convert(given)
     except UnicodeDecodeError:
@@ -405,7 +403,7 @@ def _completed(
     return replace(record, headers=(*record.headers, *headers), partition=partition)
 
 
-def _one_line() -> Generator[RecordList, None, None]:
+def _one_line() -> Generator[RecordList]:
     yield RecordList([1], [None], [b""])
 
 

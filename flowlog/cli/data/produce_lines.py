@@ -84,7 +84,7 @@ class InputLines:
         self.is_file = _is_file(file)
         self.skipped_count = 0
 
-    def records(self, key: bytes | None, *, repeat: bool) -> Generator[RecordList, None, None]:
+    def records(self, key: bytes | None, *, repeat: bool) -> Generator[RecordList]:
         """Each line as a value. With `repeat`, a regular file is read again and again."""
         while True:
             has_text, self._held = False, []

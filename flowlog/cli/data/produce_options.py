@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 SCHEMA_HINT: Final = (
     "name the columns as the schema's fields, or give a type, as in --column id=text"
@@ -55,17 +53,17 @@ _OPTIONS: Final[dict[str, dict[str, Any]]] = {
 }
 
 
-def row_options(command: F) -> F:
+def row_options[F: Callable[..., Any]](command: F) -> F:
     """Adds the options that `CheckedRows` takes as `given`."""
     return _with_options(command, list(_OPTIONS))
 
 
-def column_options(command: F) -> F:
+def column_options[F: Callable[..., Any]](command: F) -> F:
     """Adds the options that say how to read CSV."""
     return _with_options(command, [name for name in _OPTIONS if name not in _FOR_ALL_ROWS])
 
 
-def _with_options(command: F, names: list[str]) -> F:
+def _with_options[F: Callable[..., Any]](command: F, names: list[str]) -> F:
     for name in reversed(names):
         command = click.option(f"--{name}", **_OPTIONS[name])(command)
     return command

@@ -133,7 +133,7 @@ class CheckedRows:
                 f"the file's types are not published, so SQL and exports will infer them: {error}"
             )
 
-    def records(self, *, repeat: bool) -> Generator[RecordList, None, None]:
+    def records(self, *, repeat: bool) -> Generator[RecordList]:
         """The file's records, a list at a time. With `repeat`, they start again at the end."""
         for turn in itertools.count():
             is_kept = self._spool.is_complete
@@ -370,7 +370,7 @@ def _validated(lines: RowBlock) -> RowBlock:
     values, errors = lines.to_json()
     try:
         deque(map(check_json, values), maxlen=0)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         errors = {
             at: ValueError("it is not JSON") for at, line in enumerate(values) if not is_json(line)
         }

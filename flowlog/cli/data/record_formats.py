@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from flowlog.registry.schemas import SchemaType
     from flowlog.schema.model import DataType
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 _PARTS: Final = "key", "value"
 _SUFFIXES: Final[dict[str, SchemaType]] = {".avsc": "AVRO", ".proto": "PROTOBUF", ".json": "JSON"}
@@ -33,7 +32,7 @@ registry_option: Final = click.option(
 )
 
 
-def decoding_options(command: F) -> F:
+def decoding_options[F: Callable[..., Any]](command: F) -> F:
     """Adds `registry`, `key_format` and `value_format`."""
     for part in reversed(_PARTS):
         command = click.option(
@@ -45,7 +44,7 @@ def decoding_options(command: F) -> F:
     return registry_option(command)
 
 
-def encoding_options(command: F) -> F:
+def encoding_options[F: Callable[..., Any]](command: F) -> F:
     """Adds `registry`, and `PART_format`, `PART_schema` and `PART_message` for keys and values."""
     for part in reversed(_PARTS):
         command = click.option(

@@ -79,7 +79,7 @@ class DevLink:
             with self._lock:
                 self._pipe.send_bytes(msgspec.json.encode((kind, text)))
                 return self._pipe.recv_bytes().decode()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise SystemExit(0) from None
 
 

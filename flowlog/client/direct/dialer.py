@@ -116,7 +116,7 @@ class Dialer:
             except UnreachableError as error:
                 if isinstance(error.reasons[address], TimeoutError):
                     silent.append(ip)
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 silent.append(ip)
         # None was quick. One that may only be slow gets all the time, or tells why it fails.
         return self._greet(address, random.choice(silent or ips), self._connect_s)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
@@ -29,11 +29,9 @@ LONG_WAIT_MS: Final = 300
 RUN_MIN: Final = 250
 """A poll takes at least so many messages from a partition: short runs cost the caller more."""
 
-T = TypeVar("T")
-
 
 @dataclass(slots=True)
-class Fetched(Generic[T]):
+class Fetched[T]:
     """The result of one poll. `T` is the type of its records: single messages, or whole batches.
 
     A *jump* is a forced change of offset, as after an offset out of range or a truncated log.
@@ -236,7 +234,7 @@ class Fetcher:
     def _assigned(self, parts: Iterable[TopicPart]) -> list[Cursor]:
         return [self._cursors[part] for part in dict.fromkeys(parts) if part in self._cursors]
 
-    def _poll(
+    def _poll[T](
         self, timeout_s: float, take: Callable[[list[Cursor], Fetched[T]], None]
     ) -> Fetched[T]:
         fetching = self._fetching
@@ -256,7 +254,9 @@ class Fetcher:
             is_due = may_have_more or fetching.jumps or fetching.errors or has_error
             wait_s = 0.0 if is_due else min(next_s, deadline_s) - now_s
 
-    def _collect(self, take: Callable[[list[Cursor], Fetched[T]], None]) -> tuple[Fetched[T], bool]:
+    def _collect[T](
+        self, take: Callable[[list[Cursor], Fetched[T]], None]
+    ) -> tuple[Fetched[T], bool]:
         """What there is to report, and whether any partition had records."""
         fetching = self._fetching
         fetched: Fetched[T] = Fetched()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
@@ -16,8 +16,6 @@ from flowlog.client.permissions import Permission
 from flowlog.client.remedies import has_remedy
 from flowlog.wire import messages
 from flowlog.wire.schema import api_name, api_numbers
-
-T = TypeVar("T")
 
 Check = Callable[[Any], None]
 """Takes a response, and raises the `ClientError` in it."""
@@ -29,7 +27,7 @@ def api_key_of(request: Any) -> int:
     return _API_KEYS[type(request).__module__.rpartition(".")[2]]
 
 
-def grouped(pairs: Iterable[tuple[Any, T]]) -> dict[Any, list[T]]:
+def grouped[T](pairs: Iterable[tuple[Any, T]]) -> dict[Any, list[T]]:
     """The second items by the first, such as partition numbers by topic."""
     found: dict[Any, list[T]] = {}
     for key, item in pairs:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Collection
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import lru_cache, partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
@@ -39,8 +39,6 @@ from flowlog.client.settings import Address, ClientSettings, new_client
 from flowlog.client.wire_client import WireClient
 
 from .requests import Translator, metadata_response
-
-T = TypeVar("T")
 
 _RECONNECT_PAUSE_S: Final = 1.0
 _SECOND_REQUEST_S: Final = 1.0
@@ -135,7 +133,7 @@ class FallbackClient(WireClient):
         direct = partial(super()._call_leaders, parts, request_for, versions, note)
         return self._either(direct, translated) if Translator.knows(request_for([])) else direct()
 
-    def _either(self, direct: Callable[[], T], translated: Callable[[], T]) -> T:
+    def _either[T](self, direct: Callable[[], T], translated: Callable[[], T]) -> T:
         if self.is_direct:
             try:
                 return direct()
@@ -148,7 +146,7 @@ class FallbackClient(WireClient):
         return self._translator(action, *needs).answer(request)
 
     def _translator(self, action: str, *needs: Permission) -> Translator:
-        def result(future: Future[T], margin_s: float = 5.0) -> T:
+        def result[T](future: Future[T], margin_s: float = 5.0) -> T:
             return self.wait(future, action, *needs, margin_s=margin_s)
 
         return Translator(self.admin, self._consumer_of, result, self.settings.timeout_s)
@@ -187,7 +185,7 @@ class FallbackClient(WireClient):
                 self._replaced = [*kept, (now_s, self._admin)]
                 self._admin = self.new_admin()
 
-    def wait(self, future: Future[T], action: str, *needs: Permission, margin_s: float) -> T:
+    def wait[T](self, future: Future[T], action: str, *needs: Permission, margin_s: float) -> T:
         from confluent_kafka import KafkaException
 
         try:

@@ -106,9 +106,7 @@ class TimeOrder:
             self._reader.stop(part)
 
 
-def read_by_time(
-    logs: LogAccess, ranges: Mapping[Partition, OffsetRange]
-) -> Generator[list[Any], None, None]:
+def read_by_time(logs: LogAccess, ranges: Mapping[Partition, OffsetRange]) -> Generator[list[Any]]:
     """Lists of about `BATCH_BYTES`, none of them empty. Raises as `BoundedReader.poll`."""
     with closing(BoundedReader(logs, ranges, patience_s=3 * logs.settings.timeout_s)) as reader:
         order = TimeOrder(reader)

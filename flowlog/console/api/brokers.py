@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from flowlog.client.admin.cluster_admin import Broker, QuorumState
 from flowlog.client.admin.log_dirs import LogDir, describe_log_dirs
@@ -14,8 +14,6 @@ from flowlog.errors import FlowlogError
 from ..context import Context
 from ..endpoints import Count, Limit, paged
 from ..sample import Sample
-
-T = TypeVar("T")
 
 
 def list_brokers(context: Context) -> dict[str, Any]:
@@ -97,7 +95,7 @@ def show_broker(context: Context, id: int) -> dict[str, Any]:
         raise FlowlogError(f"no broker {id}", code="NOT_FOUND")
     refusals: list[str] = []
 
-    def ask(call: Callable[[Broker], T]) -> T | None:
+    def ask[T](call: Callable[[Broker], T]) -> T | None:
         for broker in sample.state.brokers:
             if broker.node_id == id and not broker.is_away:
                 try:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from operator import attrgetter
-from typing import Any, Literal, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Literal, TypedDict, Unpack, overload
 
 from flowlog.base.extras import require
 from flowlog.base.text_values import parse_duration
@@ -32,9 +32,6 @@ from .formats import Format, RowReader, class_hint, format_of
 from .open_file import Reading
 from .positions import unread_files
 from .reading import OPEN_LINE_FACTOR, FolderReader
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class FileOptions(TypedDict, total=False):
@@ -63,7 +60,7 @@ def files(
     **options: Unpack[FileOptions],
 ) -> Source[str, str]: ...
 @overload
-def files(
+def files[V](
     pattern: str | os.PathLike[str],
     *,
     value: type[V] | Serde[V],
@@ -71,7 +68,7 @@ def files(
     **options: Unpack[FileOptions],
 ) -> Source[str, V]: ...
 @overload
-def files(
+def files[V](
     pattern: str | os.PathLike[str],
     *,
     value: type[V] | Serde[V],
@@ -79,7 +76,7 @@ def files(
     **options: Unpack[FileOptions],
 ) -> Source[Any, V]: ...
 @overload
-def files(
+def files[V, K](
     pattern: str | os.PathLike[str],
     *,
     value: type[V] | Serde[V],
@@ -199,7 +196,7 @@ class _FileSource:
             value_type=value_type,
         )
 
-    def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:
+    def read(self, run: SourceRun) -> Generator[Chunk[Any, Any]]:
         return FolderReader(self._reading, run).chunks()
 
     @property

@@ -65,7 +65,7 @@ _READ_AGAIN: Final = (
     "%s has other rows than before, and is read from its start; its earlier rows stay%s"
 )
 
-Chunks = Generator[Chunk[Any, Any], None, None]
+Chunks = Generator[Chunk[Any, Any]]
 
 
 class FolderReader:
@@ -168,7 +168,7 @@ class FolderReader:
         try:
             with explained_errors(file, name, stamp):
                 _, bad_rows, _ = OpenFile(self._reading, file, name, stamp).take()
-        except (EOFError, FileChangedError):
+        except EOFError, FileChangedError:
             yield Diagnosis("warning", f"{name} lacks its end", "it is read when it is complete")
         except ConnectorError as error:
             yield Diagnosis("failed", str(error), error.hint)

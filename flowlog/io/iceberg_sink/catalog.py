@@ -89,7 +89,7 @@ class Connection:
         """Turn the errors of pyiceberg and its drivers into ours."""
         try:
             yield
-        except (BadRowError, ConnectorError):
+        except BadRowError, ConnectorError:
             raise
         except Exception as error:
             text = f"catalog {self._name}: {type(error).__name__}: {error}"

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 from urllib.parse import unquote, urlsplit
 
 from flowlog.base.extras import require
@@ -22,12 +22,10 @@ from flowlog.streams.connectors.protocols import (
     SourceRun,
 )
 
-V = TypeVar("V")
-
 _PORTS: Final = {"mqtt": 1883, "mqtts": 8883}
 
 
-def mqtt(
+def mqtt[V](
     url: str,
     topics: str | Sequence[str],
     *,
@@ -96,7 +94,7 @@ class Mqtt:
     ca: str | None
     certificate: str | None
 
-    def read(self, run: SourceRun) -> Generator[Chunk[str, Any], None, None]:
+    def read(self, run: SourceRun) -> Generator[Chunk[str, Any]]:
         from .session import Session
 
         with closing(Session(self, run)) as session:
@@ -126,7 +124,7 @@ def _server_of(url: str) -> Server:
             user, password = (part and unquote(part) for part in (parts.username, parts.password))
             has_tls = parts.scheme == "mqtts"
             return Server(parts.hostname, parts.port or default_port, has_tls, user, password)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         pass
     raise ConfigError("that is not the URL of an MQTT server", hint="mqtt://HOST:PORT, or mqtts://")
 

@@ -13,7 +13,7 @@ import re
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 from types import GenericAlias
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError
@@ -31,12 +31,10 @@ from flowlog.streams.connectors.protocols import (
 from flowlog.streams.serdes.resolve import without_none
 from flowlog.streams.serdes.typed_json import type_name
 
-V = TypeVar("V")
-
 _SLOT: Final = re.compile("[a-z0-9_]{1,63}")
 
 
-def postgres(
+def postgres[V](
     url: str,
     *,
     table: str,
@@ -109,7 +107,7 @@ class PostgresSource:
             checks_values=True,
         )
 
-    def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:
+    def read(self, run: SourceRun) -> Generator[Chunk[Any, Any]]:
         from .reading import read_table
 
         return read_table(self, run)

@@ -19,7 +19,7 @@ from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import Chunk, ConnectorError
 
 Connection = psycopg.Connection[tuple[Any, ...]]
-Chunks = Generator[Chunk[Any, Any], None, None]
+Chunks = Generator[Chunk[Any, Any]]
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 

@@ -138,7 +138,7 @@ class SourceSetup:
                 origin = continuity.origin_of(connection, table, self.slot, server.system_id)
                 if not slots.exists(connection, self.slot):
                     yield from slots.create(replication, self.slot)
-            except (psycopg.Error, ConnectorError):
+            except psycopg.Error, ConnectorError:
                 if not slots.exists(connection, self.slot):  # Else a successor has created it.
                     alter(connection, plan.undo)
                 raise

@@ -34,7 +34,7 @@ def noting_problem(path: str, problems: Problems) -> Iterator[None]:
     """Catch the operating system's errors. A path that does not exist is no problem."""
     try:
         yield
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         pass
     except OSError as error:
         problems[path] = error.strerror or str(error)

@@ -136,7 +136,7 @@ class _PythonBatch:
                 column = column.cast(arrow_type, safe=False)
         try:
             values: list[Any] = column.to_pylist()
-        except (ValueError, OverflowError, KeyError):
+        except ValueError, OverflowError, KeyError:
             values = _each(lambda scalar: scalar.as_py(), column, errors)
         return _each(dict, values, errors) if pa.types.is_map(arrow_type) else values
 

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Final, Literal, TypedDict, Unpack, overload
 
 from flowlog.base.text_files import check_encoding
 from flowlog.base.text_values import parse_size
@@ -23,8 +23,6 @@ from flowlog.streams.serdes.typed_json import json_serde
 from .files import FileMovedError, UnreadableLogError, read_block
 from .reading import Follower, Following
 from .search import LogSearch
-
-V = TypeVar("V")
 
 _CONTINUED: Final = [("continued", b"true")]
 _LINE_MIN_BYTES: Final = 16
@@ -43,7 +41,7 @@ class TailOptions(TypedDict, total=False):
 @overload
 def tail(pattern: str | os.PathLike[str], **options: Unpack[TailOptions]) -> Source[str, str]: ...
 @overload
-def tail(
+def tail[V](
     pattern: str | os.PathLike[str], *, value: type[V] | Serde[V], **options: Unpack[TailOptions]
 ) -> Source[str, V]: ...
 def tail(
@@ -103,7 +101,7 @@ class _TailSource:
     info: SourceInfo
     following: Following
 
-    def read(self, run: SourceRun) -> Generator[Chunk[str, Any], None, None]:
+    def read(self, run: SourceRun) -> Generator[Chunk[str, Any]]:
         return Follower(self.following, run).chunks()
 
     def diagnose(self, run: SourceRun) -> Iterator[Diagnosis]:

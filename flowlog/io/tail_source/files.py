@@ -160,7 +160,7 @@ class LogFile:
                     yield content
         except FileNotFoundError:
             raise FileMovedError from None
-        except (FileMovedError, UnreadableLogError):
+        except FileMovedError, UnreadableLogError:
             raise
         except Exception as error:  # Each decompressor has errors of its own.
             reason = error.strerror if isinstance(error, OSError) else None

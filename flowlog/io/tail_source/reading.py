@@ -23,7 +23,7 @@ ASSUMED_QUIET_S: Final = 3600.0
 """`QUIET_S` for a file that may be a live log after all."""
 _POLL_S: Final = 0.25
 
-Chunks = Generator[Chunk[Any, Any], None, None]
+Chunks = Generator[Chunk[Any, Any]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ import hmac
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from flowlog.errors import ConfigError
 from flowlog.streams.connectors.protocols import (
@@ -18,8 +18,6 @@ from flowlog.streams.connectors.protocols import (
     SourceInfo,
     SourceRun,
 )
-
-V = TypeVar("V")
 
 Verify = Callable[[Mapping[str, str], bytes], bool]
 
@@ -32,7 +30,7 @@ It is not None, which `os.environ.get` gives for a variable that was forgotten.
 """
 
 
-def webhook(
+def webhook[V](
     path: str,
     *,
     value: type[V],
@@ -96,7 +94,7 @@ class Webhook:
     verify: Verify | None = field(repr=False)
     max_bytes: int
 
-    def read(self, run: SourceRun) -> Generator[Chunk[str, Any], None, None]:
+    def read(self, run: SourceRun) -> Generator[Chunk[str, Any]]:
         from .requests import Inbox
 
         inbox = Inbox(self, run.serde)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote
 
 import msgspec
@@ -33,8 +33,6 @@ from .compatibility import find_equal, parsed, problems, relevant
 from .rights import may_see_schema, subject_right, visible_subjects
 from .state import State, Version
 from .store import Store
-
-T = TypeVar("T")
 
 log: Final = logging.getLogger("flowlog.registry")
 
@@ -87,7 +85,7 @@ class _Call:
             self.caller.require(_sees_subject(self, reference.subject))
         return schema
 
-    def listing(self, look: Callable[[State, list[Version]], T]) -> T:
+    def listing[T](self, look: Callable[[State, list[Version]], T]) -> T:
         """`look` also gets the versions that are asked for, of the subjects that the caller may see."""
         shown = visible_subjects(self.caller.actor, self.store)
         return self.store.read(
@@ -99,7 +97,7 @@ class _Call:
     def flag(self, name: str) -> bool:
         return self.query.get(name, "").lower() == "true"
 
-    def json(self, kind: type[T]) -> T:
+    def json[T](self, kind: type[T]) -> T:
         try:
             return msgspec.json.decode(self.body, type=kind)
         except msgspec.ValidationError as error:
@@ -116,7 +114,7 @@ class _Call:
             raise RefusedError(refusal, f"this registry has only the setting {name!r} here")
         return str(given[name]).upper()
 
-    def page(self, items: list[T]) -> list[T]:
+    def page[T](self, items: list[T]) -> list[T]:
         offset, limit = (_number(self.query.get(name, "0")) for name in ("offset", "limit"))
         return items[max(offset, 0) :][: limit if limit > 0 else None]
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from flowlog.base.backoff import Backoff
 from flowlog.client.bounded import BoundedReader, skip_deleted
@@ -31,8 +31,6 @@ from flowlog.registry.schemas import Resolved
 
 from .decisions import Decision
 from .state import NOOP, Record, State
-
-T = TypeVar("T")
 
 log: Final = logging.getLogger("flowlog.registry")
 
@@ -85,7 +83,7 @@ class Store:
         with suppress(RegistryError), self._turn():
             self._forget()
 
-    def read(self, look: Callable[[State], T]) -> T:
+    def read[T](self, look: Callable[[State], T]) -> T:
         """Look at a state that has every change that any server has confirmed.
 
         Raises:

@@ -200,7 +200,7 @@ class Parsed:
         """The payload. fastavro rounds and converts some values; see `write_exactly`."""
         try:
             return self._write(datum)
-        except (TypeError, ValueError):  # It cannot write the default of bytes or of a decimal.
+        except TypeError, ValueError:  # It cannot write the default of bytes or of a decimal.
             self._check_decimals(self.schema, datum, "value")
             return self._write(self._completed(self.schema, datum))
 

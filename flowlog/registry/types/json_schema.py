@@ -95,7 +95,7 @@ def _check_references(resource: Any, resolver: Any) -> None:
     if isinstance(target, str):
         try:
             resolver.lookup(target)
-        except (Unresolvable, ValueError):
+        except Unresolvable, ValueError:
             raise InvalidSchemaError(
                 f"$ref {target!r} is neither in the schema nor among its references; the registry"
                 " fetches no URL or file"

@@ -222,7 +222,7 @@ def _from_base64(text: str) -> Any:
     """The file descriptor that the text encodes; None for the text of a .proto file."""
     try:
         return FileDescriptorProto.FromString(b64decode(text, validate=True))
-    except (ValueError, DecodeError):
+    except ValueError, DecodeError:
         return None
 
 

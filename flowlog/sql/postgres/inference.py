@@ -75,7 +75,7 @@ def _plan(connection: Any, text: str, numbers: Collection[int], cast: str = "") 
     result = connection.execute("select json_serialize_plan(?)", [_USE.sub(as_parameter, text)])
     try:
         plan = json.loads(result.fetchall()[0][0])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     return [] if plan["error"] else list(nodes(plan))
 

@@ -96,7 +96,7 @@ class BoundParameters:
             try:
                 value = target.example if values is None else _read(kind, *values[number - 1])
                 self._set(number, target, value)
-            except (ValueError, ArithmeticError, LookupError, struct.error, duckdb.Error):
+            except ValueError, ArithmeticError, LookupError, struct.error, duckdb.Error:
                 message = f"parameter ${number} is not a value of type {target.sql_name}, or is too large or too precise"
                 raise PgError(SqlState.BAD_PARAMETER, message) from None
 

@@ -19,7 +19,7 @@ from . import messages
 from .errors import PgError, SqlState
 from .requests import ChildReply, DataRows, ResultFailure, ResultHeading, ResultWarning
 
-Replies = Generator[ChildReply, None, None]
+Replies = Generator[ChildReply]
 
 _IN_MEMORY_BYTES: Final = 256 << 10
 

@@ -130,7 +130,7 @@ class SqlServer:
             self._converse(client)
         except FlowlogError as error:
             last = as_pg_error(error)
-        except (EOFError, ssl.SSLError, ConnectionError, TimeoutError):
+        except EOFError, ssl.SSLError, ConnectionError, TimeoutError:
             if self._is_closing:
                 last = PgError(SqlState.SHUTDOWN, "the server is stopping")
         except Exception:

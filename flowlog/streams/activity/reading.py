@@ -174,7 +174,7 @@ def read_worker(access: HttpSettings, app: str, address: str) -> WorkerReport | 
         return f"{address} answers with status {status}{older}"
     try:
         report = msgspec.json.decode(body, type=WorkerReport)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return f"{address} is not a flowlog worker"
     return report if report.app == app else f"{address} is a worker of another app"
 

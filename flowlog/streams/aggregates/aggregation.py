@@ -27,13 +27,13 @@ from functools import partial, reduce
 from math import ceil, log
 from operator import add, attrgetter, itemgetter
 from types import GenericAlias, UnionType
-from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypeVar, overload
+from typing import Any, Final, NoReturn, overload
 
 import msgspec
 
 from flowlog.errors import ConfigError
 from flowlog.schema.annotations import describe, field_annotations
-from flowlog.schema.class_fields import is_generic
+from flowlog.schema.class_fields import FILLED, is_generic
 from flowlog.schema.model import DECIMAL_PRECISION, DataType
 from flowlog.streams.column_functions import column_function
 from flowlog.streams.functions.result_types import column_type
@@ -81,14 +81,6 @@ from .parts import (
 )
 from .row_sums import add_row
 from .sorted_columns import Summarize, distinct_column, extreme_column, summary_column, top_column
-
-R = TypeVar("R")
-if TYPE_CHECKING:  # A single aggregate does not tell a type checker the type of its result.
-    import typing_extensions
-
-    Result = typing_extensions.TypeVar("Result", default=Any)
-else:
-    Result = TypeVar("Result")
 
 Of = str | Callable[[Any], Any]
 """A field of the value, or a function of it."""
@@ -241,7 +233,7 @@ def quantile(of: Of, level: float) -> Column:
 @overload
 def agg(**columns: Column) -> Aggregation[dict[str, Any]]: ...
 @overload
-def agg(into: type[R], /, **columns: Column) -> Aggregation[R]: ...
+def agg[R](into: type[R], /, **columns: Column) -> Aggregation[R]: ...
 def agg(into: Any = None, /, **columns: Column) -> Aggregation[Any]:
     """Several aggregates at once, for `app.table(..., agg=...)`.
 
@@ -269,7 +261,7 @@ def aggregation_of(given: object) -> Aggregation[Any]:
 
 
 @dataclass(frozen=True, slots=True)
-class Aggregation(Generic[R]):
+class Aggregation[R]:
     """The named aggregates that `fl.agg` returns. `for_values` compiles them for a value type.
 
     R is the type of the result.
@@ -511,7 +503,7 @@ class _Generator:
         }
         for name, column in self._aggregation.columns.items():
             if column.of in self._generic_fields and column.kind not in _PLAIN_RESULTS:
-                fields[name] = typing.Annotated[fields[name], R]  # See `is_generic`.
+                fields[name] = typing.Annotated[fields[name], FILLED]  # See `is_generic`.
         row = typing.TypedDict("row", fields)  # type: ignore[misc]  # made at run time
         return replace(serde_for(dict[str, Any]), decode=json_decoder(typed), row_type=row)
 

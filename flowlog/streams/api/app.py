@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, overload
 
 from flowlog.streams import on_error as policies
 from flowlog.streams.durations import Duration
@@ -18,7 +18,6 @@ from flowlog.streams.topology.graph.resources import read_resource
 
 from .app_joins import JoinMethods
 from .app_tables import TableMethods
-from .checked_results import Written
 from .cron import CronDecorator
 from .decorators import (
     BatchDecorator,
@@ -30,10 +29,6 @@ if TYPE_CHECKING:
     from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
 
 
-K = TypeVar("K")
-V = TypeVar("V")
-F = TypeVar("F", bound=Callable[..., Any])
-
 Order = Literal["key", "partition", "none"]
 
 
@@ -43,7 +38,7 @@ class DeclaredApp(TableMethods, JoinMethods):
     # Steps
 
     @overload
-    def stream(
+    def stream[K, V, Written = Any](
         self,
         source: StreamLike[K, V],
         *more: StreamLike[K, V],
@@ -59,7 +54,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         rate: str | None = None,
     ) -> StreamDecorator[K, V, Written]: ...
     @overload
-    def stream(
+    def stream[Written = Any](
         self,
         source: str,
         *more: str,
@@ -75,7 +70,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         rate: str | None = None,
     ) -> StreamDecorator[str, Any, Written]: ...
     @overload
-    def stream(
+    def stream[K, V, Written = Any](
         self,
         source: StreamLike[K, V],
         *more: StreamLike[K, V],
@@ -92,7 +87,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         rate: str | None = None,
     ) -> BatchDecorator[K, V, Written]: ...
     @overload
-    def stream(
+    def stream[Written = Any](
         self,
         source: str,
         *more: str,
@@ -175,7 +170,7 @@ class DeclaredApp(TableMethods, JoinMethods):
             self._check_source(given, "@app.stream(topic)")
         return StreamDecorator(self, sources, to, name, on_error, options, ttl=ttl)
 
-    def resource(self, function: F) -> F:
+    def resource[F: Callable[..., Any]](self, function: F) -> F:
         """Decorate a function that opens something for steps to share, such as an HTTP client.
 
         Each worker calls it once, when it starts. It may be async. If it yields the object, the code
@@ -198,7 +193,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         self._changed()
         return function
 
-    def cron(
+    def cron[Written = Any](
         self,
         expression: str,
         *,

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from types import UnionType
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
@@ -73,8 +73,6 @@ if TYPE_CHECKING:
 
 log: Final = logging.getLogger("flowlog.streams")
 
-K = TypeVar("K")
-V = TypeVar("V")
 
 Processing = Literal["exactly_once", "at_least_once"]
 
@@ -152,7 +150,7 @@ class AppCore:
     # Topics
 
     @overload
-    def topic(
+    def topic[V](
         self,
         name: str,
         *,
@@ -163,7 +161,7 @@ class AppCore:
         partitioner: Callable[[str, V, int], int] | None = None,
     ) -> Topic[str, V]: ...
     @overload
-    def topic(
+    def topic[K, V](
         self,
         name: str,
         *,
@@ -187,7 +185,7 @@ class AppCore:
         partitioner: Callable[[str, Any, int], int] | None = None,
     ) -> Topic[str, Any]: ...
     @overload
-    def topic(
+    def topic[K](
         self,
         name: str,
         *,
@@ -248,7 +246,7 @@ class AppCore:
         return topic
 
     @overload
-    def topics_matching(
+    def topics_matching[V](
         self,
         pattern: str | re.Pattern[str],
         *,
@@ -256,7 +254,7 @@ class AppCore:
         ts: str | Callable[[V], int | datetime] | None = None,
     ) -> Stream[str, V]: ...
     @overload
-    def topics_matching(
+    def topics_matching[K, V](
         self,
         pattern: str | re.Pattern[str],
         *,
@@ -314,7 +312,7 @@ class AppCore:
         return Stream(self, node)
 
     @overload
-    def source(
+    def source[K, V](
         self,
         name: str,
         source: Source[K, V],
@@ -419,7 +417,7 @@ class AppCore:
         warn_deprecated("app.answer_with()", "use app.set_query_service()")
         self.set_query_service(questions)
 
-    def _count(
+    def _count[K](
         self,
         source: StreamLike[K, Any],
         *,
@@ -448,11 +446,13 @@ class AppCore:
         node = add_count(self, source, options)
         return Table(self, node) if window is None else WindowedTable(self, node)
 
-    def _to_table(self, source: StreamLike[K, V], name: str) -> Table[K, V]:
+    def _to_table[K, V](self, source: StreamLike[K, V], name: str) -> Table[K, V]:
         """Implement `source.to_table(...)`."""
         return Table(self, add_latest(self, source, name))
 
-    def _to_table_by_time(self, source: StreamLike[K, V], name: str, ties: Any) -> Table[K, V]:
+    def _to_table_by_time[K, V](
+        self, source: StreamLike[K, V], name: str, ties: Any
+    ) -> Table[K, V]:
         """Implement `source.to_table(by_time=True)`."""
         return Table(self, add_latest_by_time(self, source, name, ties))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Literal, TypeVar, cast, overload
+from typing import Any, Literal, cast, overload
 
 from flowlog.streams import on_error as policies
 from flowlog.streams.durations import Duration
@@ -12,18 +12,11 @@ from flowlog.streams.operators.changing_rows.row_join import RowHow
 from flowlog.streams.operators.rows import How
 
 from .app_core import AppCore
-from .checked_results import Written
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
 from .row_joins import RowJoinDecorator, joins_rows
 from .selectors import Fields, Selector
 from .stream import Output, StreamLike, Topic
 from .table import GlobalTable, KeyedRows, Table
-
-J = TypeVar("J")
-K = TypeVar("K")
-K2 = TypeVar("K2")
-V = TypeVar("V")
-W = TypeVar("W")
 
 
 class JoinMethods(AppCore):
@@ -31,7 +24,7 @@ class JoinMethods(AppCore):
 
     # A table is also a stream, so order matters: the first matching overload wins.
     @overload
-    def join(  # type: ignore[overload-overlap]
+    def join[K, V, W, Written = Any](  # type: ignore[overload-overlap]
         self,
         left: Table[K, V],
         right: Table[K, W],
@@ -43,7 +36,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W, Written]: ...
     @overload
-    def join(  # type: ignore[overload-overlap]
+    def join[K, V, W, Written = Any](  # type: ignore[overload-overlap]
         self,
         left: Table[K, V],
         right: Table[K, W],
@@ -55,7 +48,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W | None, Written]: ...
     @overload
-    def join(  # type: ignore[overload-overlap]
+    def join[K, V, W, Written = Any](  # type: ignore[overload-overlap]
         self,
         left: Table[K, V],
         right: Table[K, W],
@@ -67,7 +60,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V | None, W | None, Written]: ...
     @overload
-    def join(  # type: ignore[overload-overlap]
+    def join[K, V, K2, W, Written = Any](  # type: ignore[overload-overlap]
         self,
         left: Table[K, V],
         right: Table[K2, W],
@@ -80,7 +73,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W, Written]: ...
     @overload
-    def join(
+    def join[K, V, K2, W, Written = Any](
         self,
         left: Table[K, V],
         right: Table[K2, W],
@@ -93,7 +86,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W, Written]: ...
     @overload
-    def join(  # type: ignore[overload-overlap]
+    def join[K, V, K2, W, Written = Any](  # type: ignore[overload-overlap]
         self,
         left: Table[K, V],
         right: Table[K2, W],
@@ -106,7 +99,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W | None, Written]: ...
     @overload
-    def join(
+    def join[K, V, K2, W, Written = Any](
         self,
         left: Table[K, V],
         right: Table[K2, W],
@@ -119,7 +112,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W | None, Written]: ...
     @overload
-    def join(
+    def join[J, K, V, K2, W, Written = Any](
         self,
         left: KeyedRows[J, K, V],
         right: KeyedRows[J, K2, W],
@@ -131,7 +124,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> RowJoinDecorator[tuple[K, K2], [V, W], Written]: ...
     @overload
-    def join(
+    def join[J, K, V, K2, W, Written = Any](
         self,
         left: KeyedRows[J, K, V],
         right: KeyedRows[J, K2, W],
@@ -143,7 +136,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> RowJoinDecorator[tuple[K, K2 | None], [V, W | None], Written]: ...
     @overload
-    def join(
+    def join[J, K, V, K2, W, Written = Any](
         self,
         left: KeyedRows[J, K, V],
         right: KeyedRows[J, K2, W],
@@ -155,7 +148,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> RowJoinDecorator[tuple[K | None, K2 | None], [V | None, W | None], Written]: ...
     @overload
-    def join(
+    def join[J, K, V, K2, W, Written = Any](
         self,
         left: KeyedRows[J, K, V],
         right: KeyedRows[J, K2, W],
@@ -167,7 +160,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> RowJoinDecorator[K, [V], Written]: ...
     @overload
-    def join(
+    def join[K, V, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: Table[K, W],
@@ -182,7 +175,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W, Written]: ...
     @overload
-    def join(
+    def join[K, V, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: Table[K, W],
@@ -197,7 +190,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W | None, Written]: ...
     @overload
-    def join(
+    def join[K, V, K2, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: GlobalTable[K2, W],
@@ -210,7 +203,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W, Written]: ...
     @overload
-    def join(
+    def join[K, V, K2, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: GlobalTable[K2, W],
@@ -223,7 +216,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W | None, Written]: ...
     @overload
-    def join(
+    def join[K, V, K2, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: GlobalTable[K2, W],
@@ -234,7 +227,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, Mapping[K2, W], Written]: ...
     @overload
-    def join(
+    def join[K, V, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: StreamLike[K, W],
@@ -249,7 +242,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W, Written]: ...
     @overload
-    def join(
+    def join[K, V, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: StreamLike[K, W],
@@ -264,7 +257,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W | None, Written]: ...
     @overload
-    def join(
+    def join[K, V, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: StreamLike[K, W],
@@ -279,7 +272,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V | None, W | None, Written]: ...
     @overload
-    def join(
+    def join[K, V, K2, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: Table[K2, W],
@@ -295,7 +288,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K2, V, W, Written]: ...
     @overload
-    def join(
+    def join[K, V, K2, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: Table[K2, W],
@@ -311,7 +304,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K2, V, W | None, Written]: ...
     @overload
-    def join(
+    def join[K, V, K2, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: StreamLike[K2, W],
@@ -327,7 +320,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K2, V, W, Written]: ...
     @overload
-    def join(
+    def join[K, V, K2, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: StreamLike[K2, W],
@@ -343,7 +336,7 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
     ) -> JoinDecorator[K2, V, W | None, Written]: ...
     @overload
-    def join(
+    def join[K, V, K2, W, Written = Any](
         self,
         left: StreamLike[K, V],
         right: StreamLike[K2, W],

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
-from flowlog.streams.aggregates.aggregation import Aggregation, Column, Result
+from flowlog.streams.aggregates.aggregation import Aggregation, Column
 from flowlog.streams.durations import Duration
 from flowlog.streams.on_error import OnError
 from flowlog.streams.serdes.serde import Serde, plain_of, rewriter_of, rows_of
@@ -25,14 +25,10 @@ from .decorators import (
     add_aggregation,
 )
 from .event_sourcing import Aggregate
-from .selectors import Fields, Selected, Selector, is_selector
+from .selectors import Fields, Selector, is_selector
 from .stream import StreamLike, Topic
 from .stream_steps import checked_emit
 from .table import GlobalTable, Table, WindowedTable
-
-K = TypeVar("K")
-V = TypeVar("V")
-S = TypeVar("S")
 
 
 class TableMethods(AppCore):
@@ -41,17 +37,17 @@ class TableMethods(AppCore):
     @overload
     def table(self, source: str) -> TopicTable[Any, Any]: ...
     @overload
-    def table(self, source: str, *, value: type[V] | Serde[V]) -> Table[str, V]: ...
+    def table[V](self, source: str, *, value: type[V] | Serde[V]) -> Table[str, V]: ...
     @overload
-    def table(
+    def table[K, V](
         self, source: str, *, key: type[K] | Serde[K], value: type[V] | Serde[V]
     ) -> Table[K, V]: ...
     @overload
-    def table(  # type: ignore[overload-overlap]
+    def table[K, V](  # type: ignore[overload-overlap]
         self, source: Topic[K, V]
     ) -> TopicTable[K, V]: ...
     @overload
-    def table(
+    def table[K, V, Selected = Any](
         self,
         source: StreamLike[K, V],
         *,
@@ -68,7 +64,7 @@ class TableMethods(AppCore):
         backfill: bool = False,
     ) -> WindowedTableDecorator[Selected, V]: ...
     @overload
-    def table(
+    def table[K, V](
         self,
         source: StreamLike[K, V],
         *,
@@ -82,7 +78,7 @@ class TableMethods(AppCore):
         backfill: bool = False,
     ) -> WindowedTableDecorator[K, V]: ...
     @overload
-    def table(
+    def table[K, V, Selected = Any](
         self,
         source: StreamLike[K, V],
         *,
@@ -98,7 +94,7 @@ class TableMethods(AppCore):
         drop_empty: bool = False,
     ) -> TableDecorator[Selected, V]: ...
     @overload
-    def table(
+    def table[K, V](
         self,
         source: StreamLike[K, V],
         *,
@@ -111,7 +107,7 @@ class TableMethods(AppCore):
         drop_empty: bool = False,
     ) -> TableDecorator[K, V]: ...
     @overload
-    def table(
+    def table[K, V, Selected = Any, Result = Any](
         self,
         source: StreamLike[K, V],
         *,
@@ -128,7 +124,7 @@ class TableMethods(AppCore):
         backfill: bool = False,
     ) -> WindowedTable[Selected, Result]: ...
     @overload
-    def table(
+    def table[K, V, Result = Any](
         self,
         source: StreamLike[K, V],
         *,
@@ -142,7 +138,7 @@ class TableMethods(AppCore):
         backfill: bool = False,
     ) -> WindowedTable[K, Result]: ...
     @overload
-    def table(
+    def table[K, V, Selected = Any, Result = Any](
         self,
         source: StreamLike[K, V],
         *,
@@ -158,7 +154,7 @@ class TableMethods(AppCore):
         drop_empty: bool = False,
     ) -> Table[Selected, Result]: ...
     @overload
-    def table(
+    def table[K, V, Result = Any](
         self,
         source: StreamLike[K, V],
         *,
@@ -274,7 +270,7 @@ class TableMethods(AppCore):
         return decorator(self, source, options)
 
     @overload
-    def aggregate(
+    def aggregate[S](
         self,
         name: str,
         *,
@@ -286,7 +282,7 @@ class TableMethods(AppCore):
         config: Mapping[str, str] | None = None,
     ) -> Aggregate[str, S]: ...
     @overload
-    def aggregate(
+    def aggregate[S, K](
         self,
         name: str,
         *,
@@ -298,7 +294,7 @@ class TableMethods(AppCore):
         erasable: bool = False,
         config: Mapping[str, str] | None = None,
     ) -> Aggregate[K, S]: ...
-    def aggregate(
+    def aggregate[S](
         self,
         name: str,
         *,
@@ -346,13 +342,13 @@ class TableMethods(AppCore):
         )
 
     @overload
-    def global_table(self, source: str, *, value: type[V] | Serde[V]) -> GlobalTable[str, V]: ...
+    def global_table[V](self, source: str, *, value: type[V] | Serde[V]) -> GlobalTable[str, V]: ...
     @overload
-    def global_table(
+    def global_table[K, V](
         self, source: str, *, key: type[K] | Serde[K], value: type[V] | Serde[V]
     ) -> GlobalTable[K, V]: ...
     @overload
-    def global_table(self, source: Topic[K, V]) -> GlobalTable[K, V]: ...
+    def global_table[K, V](self, source: Topic[K, V]) -> GlobalTable[K, V]: ...
     def global_table(
         self, source: str | Topic[Any, Any], *, key: Any = None, value: Any = None
     ) -> GlobalTable[Any, Any]:

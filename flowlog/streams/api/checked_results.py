@@ -16,48 +16,30 @@ from typing import (
     Any,
     Concatenate,
     Never,
-    ParamSpec,
     Protocol,
-    TypeAlias,
-    TypeVar,
     overload,
 )
 
 from flowlog.streams.records import Rec, Tombstone
 
-if TYPE_CHECKING:  # Before Python 3.13, only type checkers know defaults.
-    import typing_extensions
-
-    Written = typing_extensions.TypeVar("Written", default=Any)
-    """The values of the topic that `to=` names; anything for a name, a sink or no output."""
-else:
-    Written = TypeVar("Written")
-
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-R = TypeVar("R")
-T = TypeVar("T")
-Own_co = TypeVar("Own_co", covariant=True)
-Wanted_co = TypeVar("Wanted_co", covariant=True)
-
-Value: TypeAlias = T | Mapping[Any, Any] | type[Tombstone] | None
+type Value[T] = T | Mapping[Any, Any] | type[Tombstone] | None
 """A value for a topic of T. A dictionary may stand for a class, whose JSON is the same."""
-Result: TypeAlias = Value[T] | Rec[Any, Value[T]]
-StepResult: TypeAlias = Result[T] | Iterator[Result[T]] | Awaitable[Result[T]]
-BatchResult: TypeAlias = Iterable[Result[T]] | Awaitable[Iterable[Result[T]] | None] | None
+type Result[T] = Value[T] | Rec[Any, Value[T]]
+type StepResult[T] = Result[T] | Iterator[Result[T]] | Awaitable[Result[T]]
+type BatchResult[T] = Iterable[Result[T]] | Awaitable[Iterable[Result[T]] | None] | None
 
 
-class Fitting(Protocol[P, Own_co, Q, Wanted_co]):
-    """A function of P and `Own_co` that also takes the arguments Q, and returns a `Wanted_co`."""
+class Fitting[**P, Own, **Q, Wanted](Protocol):
+    """A function of P and `Own` that also takes the arguments Q, and returns a `Wanted`."""
 
     @overload
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Own_co: ...
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Own: ...
     @overload
-    def __call__(self, *args: Q.args, **kwargs: Q.kwargs) -> Wanted_co: ...
+    def __call__(self, *args: Q.args, **kwargs: Q.kwargs) -> Wanted: ...
 
 
 if TYPE_CHECKING:
-    Returning: TypeAlias = Fitting[P, R, Concatenate[Never, ...], T]
+    type Returning[**P, R, T] = Fitting[P, R, Concatenate[Never, ...], T]
     """A function of at least one value, whose result R is a T.
 
     With a plain `...`, mypy would infer from the second signature alone.

@@ -9,7 +9,7 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
@@ -29,9 +29,6 @@ from .stream_steps import add_sink
 if TYPE_CHECKING:
     from .app_core import AppCore
 
-K = TypeVar("K")
-V = TypeVar("V")
-P = TypeVar("P")
 
 _SINK_TOPIC_CONFIG: Final = {
     "cleanup.policy": "delete",
@@ -62,14 +59,14 @@ class SourceDecorator:
 
     # An `fl.Rec` is also a value, so order matters: the first matching overload wins.
     @overload
-    def __call__(  # type: ignore[overload-overlap]
+    def __call__[K, V, P](  # type: ignore[overload-overlap]
         self,
         function: Callable[
             [Any], Iterator[tuple[Rec[K, V], P]] | AsyncIterator[tuple[Rec[K, V], P]]
         ],
     ) -> Topic[K, V]: ...
     @overload
-    def __call__(
+    def __call__[V, P](
         self, function: Callable[[Any], Iterator[tuple[V, P]] | AsyncIterator[tuple[V, P]]]
     ) -> Topic[str, V]: ...
     def __call__(self, function: Callable[[Any], Any]) -> Topic[Any, Any]:

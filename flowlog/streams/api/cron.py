@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
@@ -34,18 +34,14 @@ from flowlog.streams.topology.graph.names import (
 )
 from flowlog.streams.topology.graph.nodes.cron import CronNode
 
-from .checked_results import Fitting, StepResult, Written
+from .checked_results import Fitting, StepResult
 from .stream import Output, Stream, StreamFunction
 
 if TYPE_CHECKING:
     from .app import DeclaredApp
 
-P = ParamSpec("P")
-K = TypeVar("K")
-R = TypeVar("R")
 
-
-class CronDecorator(Generic[Written]):
+class CronDecorator[Written = Any]:
     """The decorator of `app.cron(expression)`, which makes a function a scheduled step."""
 
     def __init__(
@@ -66,27 +62,27 @@ class CronDecorator(Generic[Written]):
 
     # An `fl.Rec` is also a value, so order matters: the first matching overload wins.
     @overload
-    def __call__(  # type: ignore[overload-overlap]
+    def __call__[**P, K, R](  # type: ignore[overload-overlap]
         self, function: Fitting[P, Iterator[Rec[K, R]], P, StepResult[Written]]
     ) -> StreamFunction[P, Iterator[Rec[K, R]], K, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Fitting[P, Iterator[R], P, StepResult[Written]]
     ) -> StreamFunction[P, Iterator[R], str, R]: ...
     @overload
-    def __call__(  # type: ignore[overload-overlap]
+    def __call__[**P, K, R](  # type: ignore[overload-overlap]
         self, function: Fitting[P, Awaitable[Rec[K, R] | None], P, StepResult[Written]]
     ) -> StreamFunction[P, Awaitable[Rec[K, R] | None], K, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Fitting[P, Awaitable[R | None], P, StepResult[Written]]
     ) -> StreamFunction[P, Awaitable[R | None], str, R]: ...
     @overload
-    def __call__(  # type: ignore[overload-overlap]
+    def __call__[**P, K, R](  # type: ignore[overload-overlap]
         self, function: Fitting[P, Rec[K, R] | None, P, StepResult[Written]]
     ) -> StreamFunction[P, Rec[K, R] | None, K, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Fitting[P, R | None, P, StepResult[Written]]
     ) -> StreamFunction[P, R | None, str, R]: ...
     def __call__(self, function: Callable[..., Any]) -> StreamFunction[..., Any, Any, Any]:

@@ -18,11 +18,8 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
-    Generic,
-    ParamSpec,
     Protocol,
     TypeGuard,
-    TypeVar,
     overload,
 )
 
@@ -86,7 +83,7 @@ from flowlog.streams.windows.kinds import (
     window_text,
 )
 
-from .checked_results import BatchResult, Cached, Returning, StepResult, Written
+from .checked_results import BatchResult, Cached, Returning, StepResult
 from .deprecated import replace_with_key_node, warn_deprecated
 from .frame_steps import Frame, frame_step, takes_frame
 from .row_steps import regrouped
@@ -97,17 +94,8 @@ from .table import Table, TableFunction, WindowedTableFunction
 if TYPE_CHECKING:
     from .app_core import AppCore
 
-P = ParamSpec("P")
-F = TypeVar("F", bound=Frame)
-K = TypeVar("K")
-K2 = TypeVar("K2")
-V = TypeVar("V")
-R = TypeVar("R")
-S = TypeVar("S")
-Written_contra = TypeVar("Written_contra", contravariant=True)
 
-
-class StreamDecorator(Generic[K, V, Written]):
+class StreamDecorator[K, V, Written = Any]:
     """The decorator of `app.stream(source)`, which makes a function a step."""
 
     def __init__(
@@ -129,36 +117,36 @@ class StreamDecorator(Generic[K, V, Written]):
         self._options = options
 
     @overload
-    def __call__(
+    def __call__[**P, K2, R](
         self, function: Returning[Concatenate[V, P], Iterator[Rec[K2, R]], StepResult[Written]]
     ) -> StreamFunction[Concatenate[V, P], Iterator[Rec[K2, R]], K2, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Returning[Concatenate[V, P], Iterator[R], StepResult[Written]]
     ) -> StreamFunction[Concatenate[V, P], Iterator[R], K, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, K2, R](
         self,
         function: Returning[Concatenate[V, P], Awaitable[Rec[K2, R] | None], StepResult[Written]],
     ) -> StreamFunction[Concatenate[V, P], Awaitable[Rec[K2, R] | None], K2, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Returning[Concatenate[V, P], Awaitable[R | None], StepResult[Written]]
     ) -> StreamFunction[Concatenate[V, P], Awaitable[R | None], K, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, K2, R](
         self,
         function: Returning[
             Concatenate[V, P], Rec[K2, R] | type[Tombstone] | None, StepResult[Written]
         ],
     ) -> StreamFunction[Concatenate[V, P], Rec[K2, R] | type[Tombstone] | None, K2, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self,
         function: Returning[Concatenate[V, P], R | type[Tombstone] | None, StepResult[Written]],
     ) -> StreamFunction[Concatenate[V, P], R | type[Tombstone] | None, K, R]: ...
     @overload
-    def __call__(
+    def __call__[F: Frame, **P, R](
         self, function: Returning[Concatenate[F, P], R, object]
     ) -> StreamFunction[Concatenate[F, P], R, Any, Any]: ...
     @overload
@@ -297,49 +285,47 @@ class StreamDecorator(Generic[K, V, Written]):
             )
 
 
-class BatchDecorator(Protocol[K, V, Written_contra]):
+class BatchDecorator[K, V, Written](Protocol):
     """A `StreamDecorator` with `batch=`, as type checkers see it."""
 
     @overload
-    def __call__(
+    def __call__[**P](
         self,
-        function: Returning[Concatenate[Batch[V], P], Awaitable[None], BatchResult[Written_contra]],
+        function: Returning[Concatenate[Batch[V], P], Awaitable[None], BatchResult[Written]],
     ) -> StreamFunction[Concatenate[Batch[V], P], Awaitable[None], K, None]: ...
     @overload
-    def __call__(
+    def __call__[**P, K2, R](
         self,
         function: Returning[
             Concatenate[Batch[V], P],
             Awaitable[Iterable[Rec[K2, R] | None]],
-            BatchResult[Written_contra],
+            BatchResult[Written],
         ],
     ) -> StreamFunction[
         Concatenate[Batch[V], P], Awaitable[Iterable[Rec[K2, R] | None]], K2, R
     ]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self,
         function: Returning[
-            Concatenate[Batch[V], P], Awaitable[Iterable[R | None]], BatchResult[Written_contra]
+            Concatenate[Batch[V], P], Awaitable[Iterable[R | None]], BatchResult[Written]
         ],
     ) -> StreamFunction[Concatenate[Batch[V], P], Awaitable[Iterable[R | None]], K, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, K2, R](
         self,
         function: Returning[
-            Concatenate[Batch[V], P], Iterable[Rec[K2, R] | None], BatchResult[Written_contra]
+            Concatenate[Batch[V], P], Iterable[Rec[K2, R] | None], BatchResult[Written]
         ],
     ) -> StreamFunction[Concatenate[Batch[V], P], Iterable[Rec[K2, R] | None], K2, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self,
-        function: Returning[
-            Concatenate[Batch[V], P], Iterable[R | None], BatchResult[Written_contra]
-        ],
+        function: Returning[Concatenate[Batch[V], P], Iterable[R | None], BatchResult[Written]],
     ) -> StreamFunction[Concatenate[Batch[V], P], Iterable[R | None], K, R]: ...
     @overload
-    def __call__(
-        self, function: Returning[Concatenate[Batch[V], P], None, BatchResult[Written_contra]]
+    def __call__[**P](
+        self, function: Returning[Concatenate[Batch[V], P], None, BatchResult[Written]]
     ) -> StreamFunction[Concatenate[Batch[V], P], None, K, None]: ...
 
 
@@ -389,7 +375,7 @@ class TableOptions:
     drop_empty: bool = False
 
 
-class TableDecoratorBase(Generic[V]):
+class TableDecoratorBase[V]:
     """The base of the decorators that `app.table` returns when it is given options.
 
     It adds nothing to the app until it gets a function.
@@ -413,10 +399,10 @@ class TableDecoratorBase(Generic[V]):
         )
 
 
-class TableDecorator(TableDecoratorBase[V], Generic[K, V]):
+class TableDecorator[K, V](TableDecoratorBase[V]):
     """The decorator of `app.table(source)`, which makes a function a fold without windows."""
 
-    def __call__(
+    def __call__[S, **P](
         self, function: Callable[Concatenate[S, V, P], S]
     ) -> TableFunction[Concatenate[S, V, P], S, K, S]:
         """Add the table.
@@ -438,7 +424,7 @@ class TableDecorator(TableDecoratorBase[V], Generic[K, V]):
             )
 
 
-class TopicTable(Table[K, V]):
+class TopicTable[K, V](Table[K, V]):
     """A topic as a table, which `app.table(topic)` returns.
 
     As a decorator it folds the topic's records.
@@ -457,7 +443,7 @@ class TopicTable(Table[K, V]):
     def _source_topic(self) -> Topic[K, V]:
         return self._topic
 
-    def __call__(
+    def __call__[S, **P](
         self, function: Callable[Concatenate[S, V, P], S]
     ) -> TableFunction[Concatenate[S, V, P], S, K, S]:
         """Add a fold, as `@app.table(stream)` does."""
@@ -469,10 +455,10 @@ class TopicTable(Table[K, V]):
         return TableFunction(self._app, node, function)
 
 
-class WindowedTableDecorator(TableDecoratorBase[V], Generic[K, V]):
+class WindowedTableDecorator[K, V](TableDecoratorBase[V]):
     """The decorator of `app.table(source, window=...)`, which makes a function a windowed fold."""
 
-    def __call__(
+    def __call__[S, **P](
         self, function: Callable[Concatenate[S, V, P], S]
     ) -> WindowedTableFunction[Concatenate[S, V, P], S, K, S]:
         """Add the table.

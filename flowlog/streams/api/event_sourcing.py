@@ -8,8 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, overload
 
 from flowlog.errors import ConfigError
 from flowlog.schema.type_hints import Unresolved, require_resolved
@@ -67,22 +66,6 @@ if TYPE_CHECKING:
 
     from .app_core import AppCore
 
-K = TypeVar("K")
-S = TypeVar("S")
-F = TypeVar("F", bound=Callable[..., Any])
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
-U = TypeVar("U")
-V = TypeVar("V")
-
-if TYPE_CHECKING:  # Before Python 3.13, only type checkers know defaults.
-    import typing_extensions
-
-    C = typing_extensions.TypeVar("C", default=Any)
-    E = typing_extensions.TypeVar("E", default=Any)
-else:
-    C, E = TypeVar("C"), TypeVar("E")
 
 EVENTS_CONFIG: Final = {
     "cleanup.policy": "delete",
@@ -102,7 +85,7 @@ KEPT_MIN_MS: Final = 7 * DAY_MS
 """Commands and outcomes are kept at least this long, for workers that are down."""
 
 
-class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
+class Aggregate[K, S, C = Any, E = Any](Indexable[K, S, S]):
     """A state per key that only events change. Make one with `app.aggregate`.
 
     To have a type checker check its commands and events too, annotate the variable:
@@ -113,9 +96,6 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
         commands: the topic of its commands, to `send` one without waiting for the outcome. Steps
             use `ctx.execute` instead.
     """
-
-    if not TYPE_CHECKING:  # `Generic` would refuse `Aggregate[K, S]`, for lack of the defaults.
-        __class_getitem__ = classmethod(GenericAlias)
 
     def __init__(
         self,
@@ -192,11 +172,11 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
 
     # mypy would infer a common base class, and no union, from `*classes: type[T]`.
     @overload
-    def events_of(self, first: type[T], /) -> Stream[K, T]: ...
+    def events_of[T](self, first: type[T], /) -> Stream[K, T]: ...
     @overload
-    def events_of(self, first: type[T], second: type[U], /) -> Stream[K, T | U]: ...
+    def events_of[T, U](self, first: type[T], second: type[U], /) -> Stream[K, T | U]: ...
     @overload
-    def events_of(
+    def events_of[T, U, V](
         self, first: type[T], second: type[U], third: type[V], /
     ) -> Stream[K, T | U | V]: ...
     @overload
@@ -260,7 +240,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
 
     # Declaring
 
-    def command(
+    def command[**P, R](
         self, function: Fitting[P, R, Concatenate[S, Any, ...], E | Iterable[E] | None]
     ) -> Callable[P, R]:
         """Decorate `(state, command) -> events`; the annotation of `command` chooses it.
@@ -279,7 +259,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
         self._app._changed()
         return function
 
-    def event(self, function: Fitting[P, R, Concatenate[S, Any, ...], S]) -> Callable[P, R]:
+    def event[**P, R](self, function: Fitting[P, R, Concatenate[S, Any, ...], S]) -> Callable[P, R]:
         """Decorate `(state, event) -> state`; the annotation of `event` chooses it.
 
         It runs for new events and in every replay, so it must depend on nothing else.
@@ -302,7 +282,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S, C, E]):
         self._app._changed()
         return function
 
-    def upcast(self, function: F) -> F:
+    def upcast[F: Callable[..., Any]](self, function: F) -> F:
         """Decorate `(old event) -> new event`. Stored events of the old class are read through it."""
         read = read_function(function, caller_locals(1))
         check_arguments(read, [("the old event", UNSET)], injectable=())

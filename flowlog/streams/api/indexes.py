@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Self, overload
 
 from msgspec.structs import replace
 
@@ -42,13 +42,8 @@ if TYPE_CHECKING:
     from .app_core import AppCore
     from .table import Table
 
-K = TypeVar("K")
-V = TypeVar("V")
-R = TypeVar("R")
-T = TypeVar("T")
 
-
-class Indexable(Generic[K, V, R]):
+class Indexable[K, V, R]:
     """The base class that gives tables and aggregates the methods `index` and `top`.
 
     Their values are of type V, and queries give them as R.
@@ -144,7 +139,7 @@ def _name_of(by: Sequence[IndexedBy]) -> str:
     return re.sub(r"[^\w.-]", "_", "-".join(names), flags=re.ASCII)
 
 
-class _DeclaredIndex(Generic[K, R]):
+class _DeclaredIndex[K, R]:
     """The base of `Index` and `Ranking`: a table's index, whose queries give keys K and values R."""
 
     def __init__(self, app: AppCore, node: StoreNode, index: TableIndex) -> None:
@@ -174,7 +169,7 @@ class _DeclaredIndex(Generic[K, R]):
         return key, value[1] if self._index.is_of_state else value
 
 
-class Index(_DeclaredIndex[K, R]):
+class Index[K, R](_DeclaredIndex[K, R]):
     """A secondary index, which finds a table's rows by their values.
 
     Make one with `table.index`.
@@ -233,7 +228,7 @@ class Index(_DeclaredIndex[K, R]):
         return Scan(reader, rows, partial(self._item, reader), limit, reader.after(write, wait))
 
 
-class Ranking(_DeclaredIndex[K, R]):
+class Ranking[K, R](_DeclaredIndex[K, R]):
     """The rows of a table that have the highest or the lowest values. Make one with `table.top`."""
 
     async def get(
@@ -268,15 +263,15 @@ class Ranking(_DeclaredIndex[K, R]):
         return self._feed(group, at, None, find_connection(self._app))
 
     @overload
-    def to_table(self: Ranking[K, Window[V]], *, name: str) -> Table[Windowed[K], V]: ...
+    def to_table[V](self: Ranking[K, Window[V]], *, name: str) -> Table[Windowed[K], V]: ...
     @overload
-    def to_table(
+    def to_table[V, T](
         self: Ranking[K, Window[V]], *, name: str, row: Callable[[int, V], T | None]
     ) -> Table[Windowed[K], T]: ...
     @overload
     def to_table(self, *, name: str, backfill: bool = False) -> Table[K, R]: ...
     @overload
-    def to_table(
+    def to_table[T](
         self, *, name: str, row: Callable[[int, R], T | None], backfill: bool = False
     ) -> Table[K, T]: ...
     def to_table(

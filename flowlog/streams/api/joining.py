@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass
 from operator import attrgetter, itemgetter
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, overload
 
 from flowlog.errors import ConfigError
 from flowlog.schema.type_hints import require_resolved
@@ -60,7 +60,7 @@ from flowlog.streams.topology.graph.nodes.as_of import base_tables, holds_input
 from flowlog.streams.windows.kinds import SpanWindow, have_same_bounds
 
 from . import join_kinds
-from .checked_results import Cached, Returning, StepResult, Value, Written
+from .checked_results import Cached, Returning, StepResult, Value
 from .decorators import known_value_serde, late_topic, result_serde
 from .selectors import Selector, check_field, function_of
 from .stream import Output, StreamFunction, StreamLike, Topic, written_to
@@ -69,12 +69,6 @@ from .table import GlobalTable, Table, TableFunction
 if TYPE_CHECKING:
     from .app_core import AppCore
 
-P = ParamSpec("P")
-K = TypeVar("K")
-K2 = TypeVar("K2")
-A = TypeVar("A")
-B = TypeVar("B")
-R = TypeVar("R")
 
 Within = Duration | tuple[Duration, Duration]
 """How far apart two records may be: "5m" either way; ("-5m", "10m") from 5 minutes before the left
@@ -249,7 +243,7 @@ def _why_no_versions(table: StoreNode) -> str:
     return "they are computed only once per commit"
 
 
-class JoinDecorator(Generic[K, A, B, Written]):
+class JoinDecorator[K, A, B, Written = Any]:
     """The decorator of `@app.join(stream, table)` and `@app.join(stream, stream, within=...)`.
 
     K is the type of the keys. A and B are those of the left and right values that the function gets.
@@ -268,22 +262,22 @@ class JoinDecorator(Generic[K, A, B, Written]):
         self._options = options
 
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Returning[Concatenate[A, B, P], Iterator[R], StepResult[Written]]
     ) -> StreamFunction[Concatenate[A, B, P], Iterator[R], K, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Returning[Concatenate[A, B, P], Awaitable[R | None], StepResult[Written]]
     ) -> StreamFunction[Concatenate[A, B, P], Awaitable[R | None], K, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, K2, R](
         self,
         function: Returning[
             Concatenate[A, B, P], Rec[K2, R] | type[Tombstone] | None, StepResult[Written]
         ],
     ) -> StreamFunction[Concatenate[A, B, P], Rec[K2, R] | type[Tombstone] | None, K2, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self,
         function: Returning[Concatenate[A, B, P], R | type[Tombstone] | None, StepResult[Written]],
     ) -> StreamFunction[Concatenate[A, B, P], R | type[Tombstone] | None, K, R]: ...
@@ -396,7 +390,7 @@ class JoinDecorator(Generic[K, A, B, Written]):
         return node
 
 
-class TableJoinDecorator(Generic[K, A, B, Written]):
+class TableJoinDecorator[K, A, B, Written = Any]:
     """The decorator of `@app.join(table, table)`, by key or by a foreign key.
 
     K is the type of the keys. A and B are those of the left and right values that the function gets.
@@ -410,7 +404,7 @@ class TableJoinDecorator(Generic[K, A, B, Written]):
         self._right = right
         self._options = options
 
-    def __call__(
+    def __call__[R](
         self, function: Returning[[A, B], R | None, Value[Written]]
     ) -> TableFunction[[A, B], R | None, K, R]:
         """Add the table.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Annotated, Any, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 from flowlog.errors import ConfigError
 from flowlog.schema.type_hints import require_resolved
@@ -24,7 +24,7 @@ from flowlog.streams.topology.graph.names import checked_name, step_name
 from flowlog.streams.topology.graph.nodes import Node, StoreNode, TableKeyNode
 
 from . import join_kinds, row_steps
-from .checked_results import Returning, Value, Written
+from .checked_results import Returning, Value
 from .decorators import result_serde
 from .joining import JoinOptions, _check_keys
 from .stream import StreamLike, written_to
@@ -32,10 +32,6 @@ from .table import Table, TableFunction
 
 if TYPE_CHECKING:
     from .app_core import AppCore
-
-P = ParamSpec("P")
-K = TypeVar("K")
-R = TypeVar("R")
 
 
 def joins_rows(left: object, right: object, how: str) -> bool:
@@ -51,7 +47,7 @@ def _has_rows(side: object) -> bool:
     return isinstance(side, StreamLike) and isinstance(side._as_node(), TableKeyNode)
 
 
-class RowJoinDecorator(Generic[K, P, Written]):
+class RowJoinDecorator[K, **P, Written = Any]:
     """The decorator of `@app.join(table.by(...), table.by(...))`.
 
     K is the key type of the joined table, and P stands for the function's parameters.
@@ -78,7 +74,7 @@ class RowJoinDecorator(Generic[K, P, Written]):
                     " for ever",
                 )
 
-    def __call__(
+    def __call__[R](
         self, function: Returning[P, R | None, Value[Written]]
     ) -> TableFunction[P, R | None, K, R]:
         """Add the table.

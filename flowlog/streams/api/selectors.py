@@ -11,19 +11,12 @@ import typing
 from collections.abc import Callable
 from functools import cache
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 
 from flowlog.errors import ConfigError
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_names, is_dict, type_name
 from flowlog.streams.topology.graph.names import step_name
-
-if TYPE_CHECKING:  # A name does not tell a type checker the type of its field.
-    import typing_extensions
-
-    Selected = typing_extensions.TypeVar("Selected", default=Any)
-else:
-    Selected = TypeVar("Selected")
 
 Fields = str | tuple[str, ...] | list[str]
 """Several fields make a tuple."""

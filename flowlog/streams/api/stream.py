@@ -12,12 +12,8 @@ from typing import (
     TYPE_CHECKING,
     Any,
     ClassVar,
-    Generic,
     Literal,
-    ParamSpec,
     Self,
-    TypeAlias,
-    TypeVar,
     cast,
     overload,
 )
@@ -45,9 +41,8 @@ from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind
 
-from .checked_results import Written
 from .migrating import add_migration
-from .selectors import Fields, Selected
+from .selectors import Fields
 from .stream_steps import (
     add_key,
     add_merge,
@@ -63,7 +58,7 @@ if TYPE_CHECKING:
 
     import polars
 
-    from flowlog.streams.aggregates.aggregation import Aggregation, Column, Result
+    from flowlog.streams.aggregates.aggregation import Aggregation, Column
     from flowlog.streams.connection.feeds import Feed
     from flowlog.streams.connection.records import Record, Sent
     from flowlog.streams.connectors.protocols import Sink
@@ -75,18 +70,11 @@ if TYPE_CHECKING:
     from .app_core import AppCore
     from .table import Table, WindowedTable
 
-P = ParamSpec("P")
-F = TypeVar("F", bound=Callable[..., Any])
-T = TypeVar("T")
-K = TypeVar("K")
-V = TypeVar("V")
-R = TypeVar("R")
-S = TypeVar("S", bound="StreamLike[Any, Any]")
 
-Output: TypeAlias = "str | TakesRecords[Any, Written] | Sink"
+type Output[Written = Any] = str | TakesRecords[Any, Written] | Sink
 
 
-class StreamLike(Generic[K, V]):
+class StreamLike[K, V]:
     """The base of streams, topics and tables: anything that a step can read records from."""
 
     _app: AppCore
@@ -177,7 +165,7 @@ class StreamLike(Generic[K, V]):
         parent.add(node)
         return Stream(self._app, node)
 
-    def map(
+    def map[R](
         self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
     ) -> Stream[K, R]:
         """Apply the function to every value; use `@app.stream` for anything larger.
@@ -219,7 +207,7 @@ class StreamLike(Generic[K, V]):
         parent.add(node)
         return Stream(self._app, node)
 
-    def group_by(
+    def group_by[Selected = Any](
         self,
         key_of: Fields | Callable[[V], Selected | None],
         *,
@@ -242,7 +230,7 @@ class StreamLike(Generic[K, V]):
         """
         return Stream(self._app, add_key(self._as_node(), key_of, name, key, partitions))
 
-    def by(
+    def by[Selected = Any](
         self,
         key_of: Fields | Callable[[V], Selected | None],
         *,
@@ -317,7 +305,7 @@ class StreamLike(Generic[K, V]):
         )
 
 
-class Mergeable(StreamLike[K, V]):
+class Mergeable[K, V](StreamLike[K, V]):
     """The base class of streams and topics.
 
     It has the methods that tables lack, such as `merge` and `in_order`.
@@ -420,7 +408,7 @@ class Mergeable(StreamLike[K, V]):
         ordered = self._app._ordered(self, name, grace, late, idle_close, ties, on_error)
         return Stream(self._app, ordered.lag(distance))
 
-    def rolling(
+    def rolling[Result = Any](
         self,
         agg: Aggregation[Result] | Column,
         *,
@@ -447,7 +435,7 @@ class Mergeable(StreamLike[K, V]):
         ordered = self._app._ordered(self, name, grace, late, idle_close, ties, on_error)
         return Stream(self._app, ordered.rolling(agg, over, rows))
 
-    def count_windows(
+    def count_windows[Result = Any](
         self,
         size: int,
         agg: Aggregation[Result] | Column,
@@ -474,7 +462,7 @@ class Mergeable(StreamLike[K, V]):
         return Stream(self._app, ordered.count_windows(size, agg, every))
 
 
-class Stream(Mergeable[K, V]):
+class Stream[K, V](Mergeable[K, V]):
     """A stream: the records that a step emits, as the input of further steps."""
 
     def __init__(self, app: AppCore, node: Node) -> None:
@@ -494,7 +482,7 @@ class Stream(Mergeable[K, V]):
         return self._node
 
 
-class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
+class StreamFunction[**P, T, K, V](Stream[K, V]):
     """A decorated function: the stream of its results, still callable as the function."""
 
     def __init__(self, app: AppCore, node: FunctionNode) -> None:
@@ -507,13 +495,15 @@ class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
         result: T = self.__wrapped__(*args, **kwargs)
         return result
 
-    def migrate(self, function: F) -> F:
+    def migrate[F: Callable[..., Any]](self, function: F) -> F:
         """Decorate `(old state) -> new state` for the step's `fl.State`; see `Table.migrate`."""
         add_migration(self._node, read_function(function, caller_locals(1)))
         self._app._changed()
         return function
 
-    def on_timer(self, name: str, *, wall_clock: bool = False) -> Callable[[F], F]:
+    def on_timer[F: Callable[..., Any]](
+        self, name: str, *, wall_clock: bool = False
+    ) -> Callable[[F], F]:
         """Decorate the function that `ctx.timer(name, ...)` of this step calls.
 
         It may ask for `fl.Ctx`, the step's `fl.State`, and its `fl.StateMap`s by their names. Its
@@ -548,7 +538,7 @@ class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
         return add
 
 
-class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
+class Topic[K, V](DeclaredTopic[K, V], Mergeable[K, V]):
     """A topic of the app, as a source of records, as a place to write them to, or both."""
 
     def __init__(
@@ -615,6 +605,6 @@ class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
         return calls.subscribe(self._app._connection(), self, start)
 
 
-def written_to(step: S, output: Output | None) -> S:
+def written_to[S: StreamLike[Any, Any]](step: S, output: Output | None) -> S:
     """Implement the `to=` of a decorator."""
     return step if output is None else step.to(cast("str | Topic[Any, Any] | Sink", output))

@@ -11,10 +11,10 @@ from functools import partial
 from typing import (
     Annotated,
     Any,
-    TypeVar,
 )
 
 from flowlog.errors import ConfigError
+from flowlog.schema.class_fields import FILLED
 from flowlog.schema.type_hints import require_resolved
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.result_types import mapped_serde, selected_key_type
@@ -61,9 +61,6 @@ from .selectors import Selector, function_of, name_by
 
 log = logging.getLogger(__name__)
 
-F = TypeVar("F", bound=Callable[..., Any])
-T = TypeVar("T")
-
 
 def read_mapper(
     function: Callable[..., Any], parent: Node, value_type: Any
@@ -91,12 +88,12 @@ def read_mapper(
     if result is UNSET and parent.value_serde is not None:
         result = key_type_of(function, parent.value_serde.type)
         if result is Any and (picked := picked_type(function, parent.value_serde.row_type)):
-            marked = Annotated[picked, T]  # type: ignore[valid-type]  # See `is_generic`.
+            marked = Annotated[picked, FILLED]  # type: ignore[valid-type]  # See `is_generic`.
             return read, replace(serde_for(Any), row_type=marked, decode=json_decoder(picked))
     return read, None if result is UNSET else serde_for(result)
 
 
-def checked_predicate(predicate: F) -> F:
+def checked_predicate[F: Callable[..., Any]](predicate: F) -> F:
     """Raises ConfigError for a coroutine or a generator, whose result is always true."""
     if inspect.iscoroutinefunction(predicate) or inspect.isgeneratorfunction(predicate):
         raise ConfigError(

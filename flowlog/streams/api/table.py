@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, NoReturn, overload
 
 from flowlog.errors import ConfigError
 from flowlog.schema.type_hints import require_resolved
@@ -46,7 +46,7 @@ from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 from .deprecated import open_windows_error, warn_deprecated
 from .indexes import Indexable
 from .migrating import add_migration
-from .selectors import Fields, Selected
+from .selectors import Fields
 from .stream import Stream, StreamLike
 from .stream_steps import add_row_key, checked_predicate, default_name, read_mapper
 
@@ -56,16 +56,8 @@ if TYPE_CHECKING:
 
     from .app_core import AppCore
 
-P = ParamSpec("P")
-T = TypeVar("T")
-K = TypeVar("K")
-K2 = TypeVar("K2")
-V = TypeVar("V")
-R = TypeVar("R")
-F = TypeVar("F", bound=Callable[..., Any])
 
-
-class _TableBase(StreamLike[K, V]):
+class _TableBase[K, V](StreamLike[K, V]):
     """The base of `Table` and `WindowedTable`, with the store, its changes and its migrations."""
 
     _is_table = True
@@ -104,7 +96,7 @@ class _TableBase(StreamLike[K, V]):
 
         return calls.changes(self._app._connection(), self._as_node(), snapshot=snapshot)
 
-    def migrate(self, function: F) -> F:
+    def migrate[F: Callable[..., Any]](self, function: F) -> F:
         """Decorate `(old state) -> new state`, to rename or retype fields of a fold's state.
 
         If the stored rows have the old type, workers convert each row once before they take input.
@@ -131,7 +123,7 @@ class _TableBase(StreamLike[K, V]):
         self._app._changed()
 
 
-class TableOfTopic(Generic[K, V]):
+class TableOfTopic[K, V]:
     """The base class that gives `Table` and `GlobalTable` the method `send`."""
 
     _app: AppCore
@@ -167,21 +159,21 @@ class TableOfTopic(Generic[K, V]):
         return node.topic
 
 
-class KeyedRows(Generic[K2, K, V]):
+class KeyedRows[K2, K, V]:
     """The base class for either side of a join of tables.
 
     Its rows have keys of type K and values of type V, and are matched by keys of type K2.
     """
 
 
-class GroupedRows(Stream[K2, V], KeyedRows[K2, K, V], Generic[K2, K, V]):
+class GroupedRows[K2, K, V](Stream[K2, V], KeyedRows[K2, K, V]):
     """The rows of a table under other keys, to be counted, folded or joined. Make them with `table.by`.
 
     K2 is the type of the new keys, and K that of the table's own.
     """
 
 
-class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTopic[K, V]):
+class Table[K, V](_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTopic[K, V]):
     """A table, which keeps a value per key. As a stream it emits every changed key once per commit.
 
     A topic's table emits every row instead, if a stream is joined with a table made of those rows.
@@ -206,7 +198,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTop
         table._node.keeps_rows = True
         return table
 
-    def map(  # type: ignore[override]  # a table of a table
+    def map[R](  # type: ignore[override]  # a table of a table
         self,
         function: Callable[[V], R],
         *,
@@ -268,7 +260,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTop
         connect_join(node, parent)
         return Table(self._app, node)
 
-    def group_by(
+    def group_by[Selected = Any](
         self,
         key_of: Fields | Callable[[V], Selected | None],
         *,
@@ -285,7 +277,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTop
         """
         return GroupedRows(self._app, add_row_key(self._as_node(), key_of, name, key, partitions))
 
-    def by(
+    def by[Selected = Any](
         self,
         key_of: Fields | Callable[[V], Selected | None],
         *,
@@ -381,13 +373,13 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V], TableOfTop
         )
 
 
-class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Generic[K, V]):
+class WindowedTable[K, V](_TableBase[Windowed[K], V], Indexable[K, V, Window[V]]):
     """A table that keeps a value per key and window. As a stream its keys are `fl.Windowed[K]`."""
 
     @overload
     def to_table(self, *, name: str) -> Table[Windowed[K], V]: ...
     @overload
-    def to_table(
+    def to_table[R](
         self, *, name: str, row: Callable[[Windowed[K], V], R | None]
     ) -> Table[Windowed[K], R]: ...
     def to_table(
@@ -408,7 +400,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         assert isinstance(node, FoldNode), node
         return self._app._window_rows(node, name, row)
 
-    def group_by(
+    def group_by[Selected = Any](
         self,
         key_of: Fields | Callable[[V], Selected | None],
         *,
@@ -434,7 +426,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         self._check_final()
         return super().filter(predicate, name=name)
 
-    def map(
+    def map[R](
         self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
     ) -> Stream[Windowed[K], R]:
         """Apply the function to each closed window. Raises as `filter`."""
@@ -531,7 +523,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         )
 
 
-class TableFunction(Table[K, V], Generic[P, T, K, V]):
+class TableFunction[**P, T, K, V](Table[K, V]):
     """A decorated fold: the table of its states, still callable as the function."""
 
     def __init__(self, app: AppCore, node: StoreNode, function: Callable[P, T]) -> None:
@@ -560,7 +552,7 @@ class TableFunction(Table[K, V], Generic[P, T, K, V]):
         return function
 
 
-class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
+class WindowedTableFunction[**P, T, K, V](WindowedTable[K, V]):
     """A decorated windowed fold: the table of its states, still callable as the function."""
 
     def __init__(self, app: AppCore, node: FoldNode, function: Callable[P, T]) -> None:
@@ -596,7 +588,7 @@ class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
         return self.__wrapped__(*args, **kwargs)
 
 
-class GlobalTable(TableOfTopic[K, V]):
+class GlobalTable[K, V](TableOfTopic[K, V]):
     """The latest value of each key of a topic, in the memory of every worker."""
 
     def __init__(self, app: AppCore, node: GlobalTableNode) -> None:

@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from uuid import uuid4
 
 import msgspec
@@ -48,8 +48,6 @@ from .connection import Connection
 from .following import Batch
 from .records import Sent
 
-S = TypeVar("S")
-
 KNOWN_KEYS: Final = 10_000
 """A connection remembers the latest version of so many keys, to read its own writes."""
 STORE_WAIT_S: Final = 5.0
@@ -62,7 +60,7 @@ _UNREADABLE: Final = StateError, ValueError, msgspec.DecodeError
 
 
 @dataclass(frozen=True)
-class Outcome(Generic[S]):
+class Outcome[S]:
     """The result of a command that was accepted.
 
     Attributes:
@@ -261,7 +259,9 @@ class Commands:
         _, state = self._history.state_at(key, queries, version=verdict.version)
         return self._accepted(answer, verdict, state)
 
-    def _accepted(self, answer: ReceivedRecord, verdict: records.Verdict, state: S) -> Outcome[S]:
+    def _accepted[S](
+        self, answer: ReceivedRecord, verdict: records.Verdict, state: S
+    ) -> Outcome[S]:
         decode = self._model.events.decode_any
         stored = (value or b"" for name, value in answer.headers if name == records.EVENT)
         try:

@@ -15,7 +15,7 @@ import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
-from typing import Any, Final, Generic, NamedTuple, Protocol, Self, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, Self
 
 from flowlog.base.awaiting import result_of, settled
 from flowlog.base.background import in_background, new_future
@@ -30,7 +30,6 @@ from .following import POLL_S, Batch, Follower, Offsets
 
 log: Final = logging.getLogger("flowlog.streams.connection")
 
-T = TypeVar("T")
 
 CHUNKS_MAX: Final = 4
 LOOK_S: Final = 0.25
@@ -195,7 +194,7 @@ class Pipe:
                 self._arrival.set_result(None)
 
 
-class _Items(Generic[T]):
+class _Items[T]:
     """The base of `Feed` and `BlockingFeed`, which buffers items and decodes them to type T."""
 
     def __init__(self, connection: Connection, source: Source, decode: Callable[[Any], T]) -> None:
@@ -222,12 +221,12 @@ class _Items(Generic[T]):
         item = self._items.popleft()
         try:
             return self._decode(item)
-        except (RegistryError, Pending):
+        except RegistryError, Pending:
             self._items.appendleft(item)
             raise
 
 
-class Feed(_Items[T], AsyncIterator[T]):
+class Feed[T](_Items[T], AsyncIterator[T]):
     """An async iterator of records or changes, for `async for`.
 
     `async with` waits until the feed's start is pinned, and closes the feed at the end.
@@ -254,7 +253,7 @@ class Feed(_Items[T], AsyncIterator[T]):
         self.close()
 
 
-class BlockingFeed(_Items[T], Iterator[T]):
+class BlockingFeed[T](_Items[T], Iterator[T]):
     """A blocking iterator of records or changes: like `Feed`, but for `for` and `with`."""
 
     def __init__(

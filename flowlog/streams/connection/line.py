@@ -9,14 +9,12 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from flowlog.base.awaiting import settled
 from flowlog.base.background import new_future
 from flowlog.registry.errors import RegistryError
 from flowlog.registry.waiting import Pending
-
-T = TypeVar("T")
 
 
 class Line:
@@ -29,7 +27,7 @@ class Line:
         self._waiting = OrderedDict[Future[Any], Callable[[], Any]]()
         self._lock = threading.Lock()
 
-    async def call(self, attempt: Callable[[], T]) -> T:
+    async def call[T](self, attempt: Callable[[], T]) -> T:
         """Run `attempt` after the earlier calls, and again each time that it raises `Pending`."""
         if not self._waiting:
             with suppress(Pending):

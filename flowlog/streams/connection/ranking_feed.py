@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from math import inf
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 import anyio
 import anyio.to_thread
@@ -25,12 +25,11 @@ from .feed_guard import FeedGuard
 
 log: Final = logging.getLogger("flowlog.streams.connection")
 
-T = TypeVar("T")
 
 READ_INTERVAL_S: Final = 0.25
 
 
-class RankingFeed(AsyncIterator[T], Iterator[T]):
+class RankingFeed[T](AsyncIterator[T], Iterator[T]):
     """A whole ranking, at first and whenever it has changed: for `async for`, or a blocking `for`.
 
     The ranking is read four times a second, and only while the loop waits. So a slow reader skips to

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Generic, NamedTuple, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
+from typing import NamedTuple
 
 
 class _Place(NamedTuple):
@@ -27,7 +24,7 @@ class Sent(_Place):
 
 
 @dataclass(frozen=True)
-class Record(Generic[K, V]):
+class Record[K, V]:
     """A record read from a topic; `value` is None for a tombstone."""
 
     key: K

@@ -55,7 +55,7 @@ class FunctionSource:
         self._function = function
         self.info = SourceInfo(description=f"{name}()", value=value, key=key)
 
-    def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:
+    def read(self, run: SourceRun) -> Generator[Chunk[Any, Any]]:
         position = run.positions.get(_POSITION)
         if position is not None:
             position = msgspec.convert(position, self._position_type, str_keys=True)

@@ -19,11 +19,9 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Final,
-    Generic,
     Literal,
     NamedTuple,
     Protocol,
-    TypeVar,
     runtime_checkable,
 )
 
@@ -37,9 +35,6 @@ from .corrections import SourceChange, SourceTable
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
-K = TypeVar("K")
-V = TypeVar("V")
-Run_contra = TypeVar("Run_contra", contravariant=True)
 
 Guarantee = Literal["exactly_once", "at_least_once"]
 DiagnosisStatus = Literal["ok", "warning", "failed"]
@@ -129,7 +124,7 @@ class BadRow:
 
 
 @dataclass(frozen=True, slots=True)
-class Chunk(Generic[K, V]):
+class Chunk[K, V]:
     """A batch of records that a source yields, with where the source stands after them.
 
     Both commit together.
@@ -196,7 +191,7 @@ class SourceRun:
 
 
 @runtime_checkable
-class Source(Protocol[K, V]):
+class Source[K, V](Protocol):
     """The interface of a source connector, which reads records from another system.
 
     Making one does no I/O.
@@ -207,7 +202,7 @@ class Source(Protocol[K, V]):
         """The source's description, types and guarantee."""
         ...
 
-    def read(self, run: SourceRun) -> Generator[Chunk[K, V], None, None]:
+    def read(self, run: SourceRun) -> Generator[Chunk[K, V]]:
         """Yield what comes after the positions. Return when nothing more can come.
 
         Yield at least once a second, an empty `Chunk()` if need be: the worker ends a source by
@@ -400,13 +395,13 @@ class Diagnosis:
 
 
 @runtime_checkable
-class DiagnosedConnector(Protocol[Run_contra]):
+class DiagnosedConnector[R](Protocol):
     """A source or sink that `flowlog doctor` can check.
 
     The type parameter is `SourceRun` or `SinkRun`.
     """
 
-    def diagnose(self, run: Run_contra) -> Iterable[Diagnosis]:
+    def diagnose(self, run: R) -> Iterable[Diagnosis]:
         """Check the connection, the rights and the columns. An exception counts as a failed check.
 
         Create nothing and take nothing over: a worker may be running the connector.
@@ -427,12 +422,12 @@ class OutsideResource:
 
 
 @runtime_checkable
-class RemovableConnector(Protocol[Run_contra]):
+class RemovableConnector[R](Protocol):
     """A source or sink that `flowlog source remove` or `flowlog sink remove` can clean up after.
 
     The type parameter is `SourceRun` or `SinkRun`.
     """
 
-    def resources(self, run: Run_contra) -> Sequence[OutsideResource]:
+    def resources(self, run: R) -> Sequence[OutsideResource]:
         """List what exists now, in the order in which to remove it. Change nothing."""
         ...

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError, topic_not_found
 from flowlog.client.topics import NewTopic
@@ -25,8 +25,6 @@ SLOW_TOPIC_HINT: Final = (
 )
 RECHECK_AFTER_S: Final = 1.0
 """A broker may not know of a new or a deleted topic yet, and is asked again after this time."""
-
-T = TypeVar("T")
 
 
 def create(
@@ -130,7 +128,7 @@ def warn_of_single_replicas(admin: Admin, names: Collection[str]) -> None:
         )
 
 
-def on_new_topic(admin: Admin, call: Callable[[], T]) -> T:
+def on_new_topic[T](admin: Admin, call: Callable[[], T]) -> T:
     """Call again after TOPIC_NOT_FOUND, for a while: only some brokers may know the topic yet."""
     started_s = admin.clock.monotonic_s()
     is_logged = False

@@ -220,6 +220,6 @@ def headers_of(column: Any) -> list[Headers]:
         headers = [[(header["key"], header["value"]) for header in row or ()] for row in rows]
         if all(name is not None for row in headers for name, _ in row):
             return list(headers)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         pass
     raise ValueError("_headers is not a list of structs with a key and a value")

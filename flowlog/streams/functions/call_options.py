@@ -149,7 +149,7 @@ def _per_second(rate: str) -> float:
     count, _, period = (part.strip() for part in str(rate).partition("/"))
     try:
         per_s = float(count) * 1000 / to_ms(f"1{period}" if period.isalpha() else period)
-    except (ValueError, ZeroDivisionError, ConfigError):
+    except ValueError, ZeroDivisionError, ConfigError:
         per_s = 0
     if not 0 < per_s < inf or period.isdigit():
         raise ConfigError(f"rate={rate!r}", hint='calls per time: "120/s", "500/m" or "10/5s"')

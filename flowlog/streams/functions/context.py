@@ -8,11 +8,8 @@ from typing import (
     TYPE_CHECKING,
     Annotated,
     Any,
-    Generic,
     NoReturn,
     Protocol,
-    TypeAlias,
-    TypeVar,
     overload,
 )
 
@@ -41,21 +38,8 @@ from flowlog.streams.records import (
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.time_units import MODERN_MS, YEAR_MS, is_in_seconds
 
-T = TypeVar("T")
-K = TypeVar("K", str, int, bytes)
-V = TypeVar("V")
-Key = TypeVar("Key")
-Key_contra = TypeVar("Key_contra", contravariant=True)
-Value_contra = TypeVar("Value_contra", contravariant=True)
-
-if TYPE_CHECKING:  # Before Python 3.13, only type checkers know defaults.
-    import typing_extensions
-
-    # With a plain `Any` among its parameters, mypy would not infer the results of a step.
-    AnyKey: TypeAlias = Any
-    Key_co = typing_extensions.TypeVar("Key_co", covariant=True, default=AnyKey)
-else:
-    Key_co = TypeVar("Key_co", covariant=True)
+# With a plain `Any` among its parameters, mypy would not infer the results of a step.
+type AnyKey = Any
 
 Send = Callable[[Any, Any, Any, int, "Headers | None", Any], Callable[[], None]]
 """Adds a record to a task's outputs: topic, key, value, time, headers and the source message.
@@ -70,16 +54,16 @@ class StepTimers(Protocol):
     def set(self, key: bytes, name: str, at_ms: int | None, every_ms: int) -> None: ...
 
 
-class TakesRecords(Protocol[Key, V]):
+class TakesRecords[Key, V](Protocol):
     """A topic, as the recipient of the records that `ctx.send` or `to=` writes."""
 
     def _record(self, key: Key, value: V) -> tuple[Key, V]: ...
 
 
-class TakesCommands(Protocol[Key_contra, Value_contra]):
+class TakesCommands[K, V](Protocol):
     """An event-sourced `app.aggregate`, as the recipient of the commands that `ctx.execute` sends."""
 
-    async def execute(self, key: Key_contra, command: Value_contra) -> object: ...
+    async def execute(self, key: K, command: V) -> object: ...
 
     def _command_record(
         self, id: str | None, expected_version: int | None
@@ -105,7 +89,7 @@ def _refuse_to_send(*_: Any) -> NoReturn:
     raise RuntimeError("ctx.send after its step has ended: await every task that sends")
 
 
-class Ctx(Generic[Key_co]):
+class Ctx[K = AnyKey]:
     """A user function's context: the current record's metadata, and ways to send and set timers.
 
     The object is reused for every record: do not keep it. `fl.Ctx[str]` tells a type checker the
@@ -192,9 +176,9 @@ class Ctx(Generic[Key_co]):
         return is_replayed(self._message) or (self._ids is not None and self._ids.is_replaying)
 
     @property
-    def key(self) -> Key_co:
+    def key(self) -> K:
         """The record's key as set by the previous step; None if it has none."""
-        key: Key_co = None if self._key is None else self._key_serde.decode(self._key)  # type: ignore[assignment]  # Without keys, it is an `fl.Ctx[None]`.
+        key: K = None if self._key is None else self._key_serde.decode(self._key)  # type: ignore[assignment]  # Without keys, it is an `fl.Ctx[None]`.
         return key
 
     @property
@@ -239,7 +223,7 @@ class Ctx(Generic[Key_co]):
 
     # A dictionary may stand for a class, whose JSON is the same.
     @overload
-    def send(
+    def send[Key, V](
         self,
         topic: TakesRecords[Key, V],
         value: V | Mapping[Any, Any] | type[Tombstone] | None,
@@ -260,7 +244,7 @@ class Ctx(Generic[Key_co]):
     ) -> None: ...
     # mypy infers the type of a list such as `[1]` before it looks at the topic.
     @overload
-    def send(
+    def send[Key](
         self,
         topic: TakesRecords[Key, list[Any]],
         value: list[Any],
@@ -284,7 +268,7 @@ class Ctx(Generic[Key_co]):
             self._sent = []
         self._sent.append(self._send(topic, key, value, at_ms, headers, self._message))
 
-    def execute(
+    def execute[Key, V](
         self,
         aggregate: TakesCommands[Key, V],
         key: Key,
@@ -374,7 +358,7 @@ class NumberedCtx(Ctx):
         self._number = self._ids.next_number(message)
 
 
-class Batch(list[V]):
+class Batch[V](list[V]):
     """The values that a step with `batch=` gets: a list, in the order of one partition."""
 
     __slots__ = ("contexts",)
@@ -388,7 +372,7 @@ class Batch(list[V]):
         self.contexts = contexts
 
 
-class ResourceParameter(Generic[T]):
+class ResourceParameter[T]:
     """The annotation `fl.Resource[T]`, whose parameter gets the `@app.resource` of type T.
 
     Type checkers see a T.
@@ -396,12 +380,12 @@ class ResourceParameter(Generic[T]):
 
 
 if TYPE_CHECKING:
-    Resource: TypeAlias = Annotated[T, "resource"]
+    type Resource[T] = Annotated[T, "resource"]
 else:
     Resource = ResourceParameter
 
 
-class State(Generic[T]):
+class State[T]:
     """A step's state for the current record's key. Do not keep this object: read its value.
 
     The step's results and its new state are committed together. A call that raises changes nothing.
@@ -417,7 +401,7 @@ class State(Generic[T]):
         self.value = value
 
 
-class StateMap(MutableMapping[K, V]):
+class StateMap[K: (str, int, bytes), V](MutableMapping[K, V]):
     """A sorted map that belongs to the current record's key. Do not keep this object.
 
     Unlike a `dict` in an `fl.State`, each entry is read and stored on its own, so the map may be

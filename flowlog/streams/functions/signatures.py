@@ -213,7 +213,7 @@ def annotations_of(
     if isinstance(function, type):
         try:
             return type_hints(function)
-        except (NameError, TypeError, AttributeError):
+        except NameError, TypeError, AttributeError:
             return {}
     hints = function_hints(function, locals_)
     for name, hint in function_hints(function, locals_, include_extras=True).items():
@@ -235,7 +235,7 @@ def checked(read: Function, check: Callable[[Function], object]) -> Function:
         plain = _with_hints(read.call, {})
         try:
             check(plain)
-        except (ConfigError, TopologyError):
+        except ConfigError, TopologyError:
             raise error from None
         _warn_of_ignoring(plain, error)
         return plain

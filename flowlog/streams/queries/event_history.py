@@ -95,7 +95,7 @@ class EventHistory:
 
     def entries(
         self, key: bytes, queries: QueryService, *, after: int = 0, limit: int | None = None
-    ) -> Generator[HistoryEntry, None, None]:
+    ) -> Generator[HistoryEntry]:
         """Up to `limit` of the key's events after a version.
 
         Raises:

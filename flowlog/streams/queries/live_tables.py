@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future
 from dataclasses import replace
 from itertools import chain, islice
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import structs
 
@@ -30,8 +30,6 @@ from .remote import RoutedTables
 from .version_tables import OtherVersionTables, VersionSwitchedError, VersionTables
 from .version_watch import LiveVersion, VersionWatch
 from .write_tokens import Write
-
-T = TypeVar("T")
 
 PAUSE_FACTOR: Final = 20
 """Checks of a worker that does not respond take at most a twentieth of a client's time."""
@@ -69,7 +67,9 @@ class LiveTables:
                 self._tables = tables
             return tables
 
-    def on_live(self, options: ReadOptions, read: Callable[[VersionTables, ReadOptions], T]) -> T:
+    def on_live[T](
+        self, options: ReadOptions, read: Callable[[VersionTables, ReadOptions], T]
+    ) -> T:
         """Read from the live version. If that fails and another version is live by then, read again."""
         started_s = time.monotonic()
         live = self.versions.last_known() or self.versions.current()

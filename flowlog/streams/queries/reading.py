@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache, partial
 from itertools import chain, islice
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -31,10 +31,6 @@ from flowlog.streams.queries.write_tokens import After, write_of
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.nodes import StoreNode
 
-K = TypeVar("K")
-V = TypeVar("V")
-T = TypeVar("T")
-
 log: Final = logging.getLogger("flowlog.streams.reading")
 
 WAIT: Final[Duration] = round(WAIT_S * 1000)
@@ -42,7 +38,7 @@ ROWS_AT_A_TIME: Final = 100
 
 
 @dataclass(frozen=True)
-class Window(Generic[V]):
+class Window[V]:
     """A window of a key: start and end as in `fl.Windowed`, its value, and whether it has closed.
 
     A standby may report a closed window as open, but never the other way round.
@@ -55,7 +51,7 @@ class Window(Generic[V]):
 
 
 @dataclass(frozen=True)
-class Answer(Generic[T]):
+class Answer[T]:
     """The result of a key query, and how stale it is.
 
     position: the input that it reflects, as `{"clicks-3": 9120}`: the next offset by partition.
@@ -117,7 +113,7 @@ class WriteWait:
             self._start = None
 
 
-class Scan(AsyncIterator[T]):
+class Scan[T](AsyncIterator[T]):
     """The rows of a table, for `async for` or a blocking `for`; they are fetched lazily."""
 
     def __init__(
@@ -181,7 +177,7 @@ class Scan(AsyncIterator[T]):
         return self._value_of(row)
 
 
-class Reader(Generic[K, V]):
+class Reader[K, V]:
     """A typed reader of one table, which builds queries and decodes rows into Python values."""
 
     def __init__(self, node: StoreNode, queries: QueryService) -> None:
@@ -344,7 +340,7 @@ def encode_key(node: StoreNode | DeclaredSink, key: Any) -> bytes:
     return encoded
 
 
-def listed_keys(keys: Iterable[K]) -> list[K]:
+def listed_keys[K](keys: Iterable[K]) -> list[K]:
     """The keys of a `get_many`. Reject a single text, whose letters would be looked up."""
     if isinstance(keys, str | bytes):
         raise ConfigError(f"get_many takes several keys, not {keys!r}", hint=f"pass [{keys!r}]")
@@ -389,14 +385,14 @@ def read_options(wait: Duration, stale_ok: bool, after: After = None) -> ReadOpt
     return ReadOptions(to_ms(wait) / 1000, stale_ok and after is None)
 
 
-async def in_thread(function: Callable[[], T]) -> T:
+async def in_thread[T](function: Callable[[], T]) -> T:
     """Call a function in a thread, so that waiting for other workers does not block the event loop."""
     import anyio.to_thread
 
     return await anyio.to_thread.run_sync(function, abandon_on_cancel=True)
 
 
-class LocalView(Generic[K, V]):
+class LocalView[K, V]:
     """A read-only view of this process's partitions of a table, as of the last commit."""
 
     def __init__(self, reader: Callable[[], Reader[K, V]]) -> None:
@@ -438,7 +434,7 @@ class LocalView(Generic[K, V]):
         return self.scan()
 
 
-class LocalWindows(Generic[K, V]):
+class LocalWindows[K, V]:
     """A read-only view of this process's partitions of a windowed table, as of the last commit."""
 
     def __init__(self, reader: Reader[K, V]) -> None:

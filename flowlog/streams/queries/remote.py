@@ -306,7 +306,7 @@ class RoutedTables(LocalTables):
                 page = self._open_reads.next_ordered_page(store, node, query, partition)
             else:
                 page = read_page(store, node, query)
-        except (StoreClosedError, IndexBuildingError, MixedAnswersError):
+        except StoreClosedError, IndexBuildingError, MixedAnswersError:
             return None  # A store closes when its task moves.
         if self._worker.standby_of(query.table, partition) is None:
             return None  # It may have been emptied during the read.

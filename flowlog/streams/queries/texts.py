@@ -102,7 +102,7 @@ def key_field(serde: Serde[Any], key: bytes) -> dict[str, Any]:
             value = json.loads(key)
             if isinstance(value, str) and key_from_text(serde, value) == key:
                 return {"key": value}
-        except (ValueError, RecursionError, ConfigError):
+        except ValueError, RecursionError, ConfigError:
             pass
         return _text_field("key", key)
     if serde.format in ("str", "int", "float", "bytes", "text"):

@@ -111,7 +111,7 @@ class VersionTables(RoutedTables):
         try:
             pages = super()._send_keys(route, keys)
             self.check_live(asked_s)
-        except (StateError, VersionSwitchedError):
+        except StateError, VersionSwitchedError:
             return None  # `LiveTables.find` asks the version that is live by now.
         return pages
 

@@ -112,7 +112,7 @@ def _spelled_out(array_match: re.Match[bytes], *, keeps_type: bool) -> bytes:
         shape = json.loads(shape_text)
         layout = f"<{prod(shape)}{_STRUCT_CODES[dtype_name]}"
         items: list[Any] = list(struct.unpack(layout, a2b_base64(data)))
-    except (KeyError, ValueError, struct.error):  # It is no array of numbers.
+    except KeyError, ValueError, struct.error:  # It is no array of numbers.
         return array_match[0]
     if items:
         for length in reversed(shape):

@@ -247,7 +247,7 @@ def _is_accepted(decode: Callable[[bytes], Any], value: Any) -> bool:
     """Whether a value is within the limits of its `msgspec.Meta`."""
     try:
         decode(msgspec.json.encode(value))
-    except (msgspec.MsgspecError, TypeError, ValueError):
+    except msgspec.MsgspecError, TypeError, ValueError:
         return False
     return True
 
@@ -276,7 +276,7 @@ def _has_named_zone(time: Any) -> bool:
 def _is_found_by_name(zone: ZoneInfo) -> bool:
     try:
         return bool(zone.key) and ZoneInfo(zone.key) is zone
-    except (ZoneInfoNotFoundError, ValueError):
+    except ZoneInfoNotFoundError, ValueError:
         return False
 
 

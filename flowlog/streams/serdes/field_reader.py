@@ -107,7 +107,7 @@ class FieldReader:
                 place: msgspec.convert(self._list(root, place), hint)
                 for place, hint in self._converted.items()
             }
-        except (msgspec.ValidationError, ArithmeticError):
+        except msgspec.ValidationError, ArithmeticError:
             return None
 
     def _list(self, root: Column, place: _Place) -> list[Any]:

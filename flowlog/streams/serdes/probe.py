@@ -99,6 +99,6 @@ def _field_type(value_type: Any, name: str) -> Any:
 def _hints(described: Any) -> dict[str, Any]:
     try:
         hints = type_hints(described)
-    except (NameError, TypeError):
+    except NameError, TypeError:
         return {}
     return {name: hint for name, hint in hints.items() if not unresolved_in(hint)}

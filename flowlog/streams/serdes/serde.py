@@ -8,13 +8,10 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Generic, Literal, TypeVar, get_args, get_origin
+from typing import Any, Final, Literal, get_args, get_origin
 
 from flowlog.schema.annotations import describe
 from flowlog.schema.model import DataType, refined
-
-T = TypeVar("T")
-MaybeSerde = TypeVar("MaybeSerde", "Serde[Any]", "Serde[Any] | None")
 
 Format = Literal[
     "str", "bytes", "int", "float", "int32", "int64", "float64",
@@ -24,7 +21,7 @@ Format = Literal[
 
 
 @dataclass(frozen=True)
-class Serde(Generic[T]):
+class Serde[T]:
     """A serializer with its deserializer: the two functions that write and read a type.
 
     Both functions may raise anything on a value or bytes that are not of the type; the step that
@@ -79,7 +76,7 @@ class Serde(Generic[T]):
 
 
 @dataclass(frozen=True, eq=False)
-class Converted(Serde[T]):
+class Converted[T](Serde[T]):
     """The serde of a topic whose format, such as Avro, differs from that in the app; see `formats`.
 
     plain: the serde that they have within the app.
@@ -119,7 +116,7 @@ def own_serde_hint(class_name: str) -> str:
     return f"Annotated[{class_name}, fl.serde({class_name}, encode=to_bytes, decode=from_bytes)]"
 
 
-def plain_of(serde: MaybeSerde) -> MaybeSerde:
+def plain_of[MaybeSerde: (Serde[Any], Serde[Any] | None)](serde: MaybeSerde) -> MaybeSerde:
     """The serde that a topic's keys or values have within the app."""
     return serde.plain if isinstance(serde, Converted) else serde
 
@@ -129,7 +126,7 @@ def rewriter_of(serde: Serde[Any] | None) -> Callable[[bytes], bytes | None] | N
     return serde.to_plain if isinstance(serde, Converted) else None
 
 
-def rows_of(serde: Serde[T]) -> Serde[T]:
+def rows_of[T](serde: Serde[T]) -> Serde[T]:
     """The serde of the rows of a topic's table, given that of the topic's values."""
     if not isinstance(serde, Converted):
         return serde

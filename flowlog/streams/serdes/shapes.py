@@ -185,7 +185,7 @@ def _shape_in(padding: bytes) -> Shape | None:
     try:
         packed = int(bits, 2).to_bytes(len(bits) // 8)
         return msgspec.msgpack.decode(packed, type=tuple[str, list[tuple[Any, Any]]])
-    except (ValueError, OverflowError, msgspec.DecodeError):
+    except ValueError, OverflowError, msgspec.DecodeError:
         return None
 
 

@@ -349,7 +349,7 @@ def owner_text(path: Path) -> str:
     try:
         owner = json.loads((path / _OWNER_FILE).read_text())
         return f" (pid {owner['pid']} on {owner['host']})"
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return ""
 
 

@@ -7,14 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from heapq import heappush
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from .spilled_times import SpilledTimes, Timed
 from .store import Store
 
 LOADED_MAX: Final = 5_000
-
-Item = TypeVar("Item", bound=tuple[Any, ...])
 
 
 def loaded_count(limit: int) -> int:
@@ -22,7 +20,7 @@ def loaded_count(limit: int) -> int:
     return max(1, min(LOADED_MAX, limit // 4))
 
 
-class TimeQueue(Generic[Item]):
+class TimeQueue[Item: tuple[Any, ...]]:
     """A priority queue by time that spills to the disk.
 
     Items are tuples that begin with a time in ms. They are `Timed`, unless a subclass converts them.

@@ -474,7 +474,7 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
             inline = msgspec.json.decode(metadata, type=_InlineDefinition)
             if inline.forms or inline.fingerprints:
                 position = structs.replace(position, definition=inline.definition(position.stores))
-    except (msgspec.DecodeError, ValueError, zlib.error):
+    except msgspec.DecodeError, ValueError, zlib.error:
         log.warning("commit metadata of another program ignored: %.80r", metadata)
         return None
     return position if offset is None or position.offset in (-1, offset) else None

@@ -43,7 +43,7 @@ def time_zone(tz: str) -> ZoneInfo:
     """The time zone of this name. Raises ConfigError if there is none."""
     try:
         return ZoneInfo(tz)
-    except (ZoneInfoNotFoundError, ValueError, TypeError, OSError):
+    except ZoneInfoNotFoundError, ValueError, TypeError, OSError:
         raise ConfigError(
             f"time zone {tz!r} is not known",
             hint='a name such as "Europe/Berlin"; if the system has none, pip install tzdata',

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from flowlog.errors import ConfigError
 from flowlog.streams.api.table import GlobalTable, Table
@@ -18,9 +18,6 @@ from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.passes.patterns import pattern_of
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.memory.cluster import START_MS
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +47,7 @@ class Inputs:
         self._now_ms = START_MS
         self._steps: list[Send | Advance] = []
 
-    def send(
+    def send[K, V](
         self,
         topic: str | Topic[K, V] | Table[K, V] | GlobalTable[K, V],
         value: V | type[Tombstone] | None,

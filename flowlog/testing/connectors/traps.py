@@ -86,7 +86,7 @@ class TrappedSource:
     def info(self) -> io.SourceInfo:
         return self.source.info
 
-    def read(self, run: io.SourceRun) -> Generator[io.Chunk[Any, Any], None, None]:
+    def read(self, run: io.SourceRun) -> Generator[io.Chunk[Any, Any]]:
         with closing(self.source.read(run)) as chunks:
             for chunk in chunks:
                 if chunk.records:

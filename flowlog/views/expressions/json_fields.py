@@ -93,7 +93,7 @@ _DECODER: Final = json.JSONDecoder(
 def _parsed(text: str | bytes) -> Any:
     try:
         return _DECODER.decode(text if isinstance(text, str) else text.decode())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # DuckDB also reads some text that is no JSON, such as a list that ends with a comma.
         raise SqlLimitError(f"{text!r:.80} is not JSON", hint="filter such rows out") from None
 

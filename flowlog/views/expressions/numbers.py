@@ -112,7 +112,7 @@ def round_decimal(x: Decimal, digits: int, rounding: str) -> Decimal:
 def power(a: float, b: float) -> float:
     try:
         return math.pow(a, b)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         if a < 0 and b % 1:
             return nan
         return copysign(inf, a) if b % 2 == 1 else inf

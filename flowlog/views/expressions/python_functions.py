@@ -114,7 +114,7 @@ def _checker(name: str, result: DeclaredColumn, hint: Any) -> Callable[[Any], An
             return value
         try:
             return msgspec.convert(result.read(value), kind, builtin_types=_NOT_FROM_TEXT)
-        except (AttributeError, TypeError, ValueError, msgspec.ValidationError):
+        except AttributeError, TypeError, ValueError, msgspec.ValidationError:
             declared = getattr(hint, "__name__", hint)
             raise SqlValueError(f"{name} returned {value!r:.80}, and declares {declared}") from None
 

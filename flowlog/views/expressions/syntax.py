@@ -509,7 +509,7 @@ def _interval(text: str) -> Expr:
             else:
                 micros = times.LENGTHS[unit] // times.MICROSECOND
                 length += times.MICROSECOND * int(Decimal(amount) * micros)
-        except (KeyError, OverflowError):
+        except KeyError, OverflowError:
             raise refusal from None
     if months and length:
         raise refusal

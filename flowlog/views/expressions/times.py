@@ -161,7 +161,7 @@ def make_date(year: int, month: int, day: int) -> date:
         raise SqlLimitError(f"views have the years 1 to 9999, and not {year}")
     try:
         return date(year, month, day)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         raise SqlValueError(f"{year}-{month}-{day} is not a date") from None
 
 
@@ -242,7 +242,7 @@ def units_within(length: timedelta, unit: str, larger_unit: str) -> int:
 def _zone(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name.upper() if name.lower() == "utc" else name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise UnsupportedSqlError(
             f"{name!r} is not a time zone", hint="write it like 'Europe/Berlin'"
         ) from None

@@ -15,7 +15,7 @@ from datetime import timedelta
 from decimal import Decimal
 from functools import wraps
 from operator import is_
-from typing import Any, Final, Literal, TypeVar, cast
+from typing import Any, Final, Literal, cast
 
 from flowlog.schema.model import DECIMAL_PRECISION
 
@@ -25,7 +25,6 @@ IMPLICIT_CAST: Final = "implicit cast"
 SPELLED_OUT_MAX: Final = 2_000_000
 """The greatest `size` at which a text repeats each part wherever it is read. Stored plans depend on it."""
 
-T = TypeVar("T")
 Nulls = Literal["any", "all", "branches", "maybe", "never"]
 
 
@@ -270,7 +269,7 @@ class Call(Expr):
         return Call, (self.function, self.args, self.type)
 
 
-def remembered(function: Callable[[Expr], T]) -> Callable[[Expr], T]:
+def remembered[T](function: Callable[[Expr], T]) -> Callable[[Expr], T]:
     """Make a function of an expression run once for each call. Nobody may change its results."""
 
     @wraps(function)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from kio.schema.errors import ErrorCode
 
@@ -32,8 +32,6 @@ from flowlog.broker.groups.requests import (
 from flowlog.broker.groups.shard import GroupShard
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord, Decision, Now, Reply
 from tests.fakes.clock import EPOCH_MS
-
-R = TypeVar("R")
 
 GROUP = "g"
 
@@ -102,7 +100,7 @@ class World:
             self.shard.replay(known)
         self.shard.on_loaded(self.now)
 
-    def write(self, decision: Decision[R, Any]) -> R | Reply[R]:
+    def write[R](self, decision: Decision[R, Any]) -> R | Reply[R]:
         """Carry out a decision; a write that fails shows in `decision.on_written` alone."""
         if decision.records and self.write_error is not ErrorCode.none:
             error, self.write_error = self.write_error, ErrorCode.none

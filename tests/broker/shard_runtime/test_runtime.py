@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Iterable
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 import pytest
@@ -21,8 +21,6 @@ from tests.fakes.clock import EventLoopClock
 from tests.fakes.commit_log import MemoryCommitLog
 
 pytestmark = pytest.mark.anyio
-
-T = TypeVar("T")
 
 
 class Counter:
@@ -79,7 +77,7 @@ async def running(log: MemoryCommitLog) -> AsyncIterator[Shards[Counter]]:
         tasks.cancel_scope.cancel()
 
 
-async def result(answer: T | Awaitable[T]) -> T:
+async def result[T](answer: T | Awaitable[T]) -> T:
     return await answer if isinstance(answer, Awaitable) else answer
 
 

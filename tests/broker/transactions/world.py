@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from kio.schema.errors import ErrorCode
 
@@ -28,8 +28,6 @@ from flowlog.broker.transactions.transaction import (
 from tests.fakes.clock import EPOCH_MS
 
 from .partition import MemoryPartition
-
-R = TypeVar("R")
 
 NAME = "t"
 TIMEOUT_MS = 10_000
@@ -149,7 +147,7 @@ class World:
             partition.forget_who_asked()
         self.load()
 
-    def write(self, decision: Decision[R, Any]) -> Answer:
+    def write[R](self, decision: Decision[R, Any]) -> Answer:
         """Carry out a decision; the answer to a write that fails is its error code."""
         answer = Answer()
         if decision.records and self.write_error is not ErrorCode.none:

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _CALL_TIMEOUT_S = 40.0
 
@@ -20,7 +18,7 @@ class LoopThread:
         self._thread = threading.Thread(target=self._loop.run_forever, name="client loop")
         self._thread.start()
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run to the end and return; raises what the coroutine raised, or `TimeoutError`."""
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(_CALL_TIMEOUT_S)
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import ClassVar, Protocol, TypeAlias
+from typing import ClassVar, Protocol
 
-Header: TypeAlias = tuple[str, bytes | None]
-Partition: TypeAlias = tuple[str, int]
+type Header = tuple[str, bytes | None]
+type Partition = tuple[str, int]
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 

@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import confluent_kafka as ck
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -33,8 +33,6 @@ from tests.e2e.kill.load import client_settings
 from tests.e2e.waiting import ask_committed
 from tests.e2e.zombies.raw_producer import NOT_YET, RawProducer
 from tests.waiting import Deadline
-
-R = TypeVar("R")
 
 TOPIC: Final = "atomic"
 PARTITION_COUNT: Final = 3
@@ -113,7 +111,7 @@ class Author:
 
         self._until(answered)
 
-    def _until(self, ask: Callable[[], R]) -> R:
+    def _until[R](self, ask: Callable[[], R]) -> R:
         """The first answer that is one, over however many connections."""
         deadline = Deadline(DEADLINE_S)
         while True:
@@ -121,7 +119,7 @@ class Author:
                 answer = ask()
                 if answer:
                     return answer
-            except (ClosedError, OSError):
+            except ClosedError, OSError:
                 pass  # It was killed; whether it heard us is what the next attempt shows.
             deadline.check("no answer")
             time.sleep(0.02)

@@ -59,7 +59,7 @@ def _get(address: str, path: str) -> bytes | None:
             connection.request("GET", path)
             answer = connection.getresponse()
             return answer.read() if answer.status == 200 else None
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return None
 
 

@@ -22,7 +22,7 @@ def can_lose_power(folder: Path) -> bool:
     """Whether its file system has extended attributes. tmpfs has them since Linux 6.6."""
     try:
         os.setxattr(folder, SYNCED_BYTES, b"0")
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return False
     return True
 

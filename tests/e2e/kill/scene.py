@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from flowlog.client.admin.cluster_admin import ClusterAdmin, PartitionState
 from flowlog.client.errors import ClientError
@@ -23,8 +23,6 @@ from tests.e2e.kill.load import PARTITION_COUNT
 from tests.e2e.kill.network import Network
 from tests.e2e.routing import Leader, Router
 from tests.waiting import Deadline, wait_until
-
-R = TypeVar("R")
 
 DEADLINE_S: Final = 90.0
 PRODUCE, PRODUCE_VERSION = 0, 9
@@ -58,7 +56,7 @@ class Scene:
         others = {int(controller.properties["node.id"]): controller} if controller else {}
         return self.cluster.brokers | others
 
-    def admin(self, call: Callable[[ClusterAdmin], R]) -> R:
+    def admin[R](self, call: Callable[[ClusterAdmin], R]) -> R:
         """Retry an admin call until it succeeds."""
         deadline = Deadline(DEADLINE_S)
         while True:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Coroutine
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from flowlog.broker.controller.image import NO_LEADER, PartitionImage
 from flowlog.broker.controller.reassignment import is_moving
@@ -34,7 +34,6 @@ DEADLINE_S: Final = 90.0
 NOTICE_S: Final = 4.0
 PROPERTIES: Final = {"broker.session.timeout.ms": "3000"}
 
-T = TypeVar("T")
 Actions = dict[Callable[[], bool], float]
 
 logger = logging.getLogger("flowlog.simulation")
@@ -185,7 +184,7 @@ class Scenario:
             self._machines.repair_all()
             self._world.run(0.05)
 
-    def _result_of(self, call: Coroutine[Any, Any, T]) -> T:
+    def _result_of[T](self, call: Coroutine[Any, Any, T]) -> T:
         task = self._clients.process.create_task(call)
         self._wait(task.done, "respond")
         result: T = task.result()

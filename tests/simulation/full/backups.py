@@ -10,7 +10,7 @@ import logging
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from unittest.mock import patch
 
 from flowlog.broker.storage.folder_stamp import FolderStamp
@@ -27,8 +27,6 @@ ADD_VOTER: Final = (80, 0)
 DEADLINE_S: Final = 60.0
 LONG_S: Final = 15.0
 """Time enough for an election and for registrations."""
-
-T = TypeVar("T")
 
 
 class Site:
@@ -54,7 +52,7 @@ class Site:
         broker.request_stop()
         self.wait(lambda: not broker.process.is_alive, "stop")
 
-    def result_of(self, call: Coroutine[Any, Any, T]) -> T:
+    def result_of[T](self, call: Coroutine[Any, Any, T]) -> T:
         task: asyncio.Task[T] = self._clients.create_task(call)
         self.wait(task.done, "respond")
         return task.result()

@@ -186,7 +186,7 @@ class Life:
         try:
             deepcopy(self.model).check(self.look())
             check_copies(self.simulation)
-        except (BrokenRuleError, FlowlogError):
+        except BrokenRuleError, FlowlogError:
             self.settle(PATIENCE_S)
         self.model.check(self.look())
         check_copies(self.simulation)

@@ -234,7 +234,7 @@ class Search:
     def _rows(self, sql: str, data: Data) -> list[tuple]:
         try:
             return self.shown_by(self.database.answer(sql, data))
-        except (duckdb.InvalidInputException, duckdb.DataError):
+        except duckdb.InvalidInputException, duckdb.DataError:
             return []
 
     def _level(self, data: Data, passed: int) -> int:

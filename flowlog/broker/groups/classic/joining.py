@@ -9,8 +9,6 @@ KIP-394 (a member id before joining), KIP-345 (static members), KIP-814 (skippin
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups.records.types import GroupRecord, GroupsRecord, MemberProtocol
@@ -30,7 +28,7 @@ from .rebalancing import (
     remove,
 )
 
-JoinDecision: TypeAlias = Decision[JoinResult, GroupsRecord]
+type JoinDecision = Decision[JoinResult, GroupsRecord]
 
 
 def replace_static_member(
@@ -239,7 +237,7 @@ def _rejoin(group: ClassicGroup, request: Join, member: ClassicMember, now: Now)
     return Decision(reply, prepare_or_complete(group, reason, now))
 
 
-SyncDecision: TypeAlias = Decision[SyncResult, GroupRecord]
+type SyncDecision = Decision[SyncResult, GroupRecord]
 
 
 def sync(group: ClassicGroup, request: Sync, now: Now) -> SyncDecision:

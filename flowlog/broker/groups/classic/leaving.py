@@ -7,7 +7,6 @@ by instance id, batches), KIP-800 (reasons).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from kio.schema.errors import ErrorCode
 
@@ -32,7 +31,7 @@ from .rebalancing import (
     remove,
 )
 
-LeaveDecision: TypeAlias = Decision[LeaveResult, GroupRecord]
+type LeaveDecision = Decision[LeaveResult, GroupRecord]
 
 
 def leave(group: ClassicGroup, members: Sequence[LeavingMember], now: Now) -> LeaveDecision:

@@ -12,7 +12,7 @@ apache/kafka; KIP-848, "Supporting Online Consumer Group Upgrade".
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from kio.schema.errors import ErrorCode
 
@@ -53,7 +53,7 @@ from .heartbeat import check_static, remove, update_member
 from .migration import by_name, can_downgrade, downgrade
 from .reconciling import Reported
 
-JoinDecision: TypeAlias = Decision[JoinResult, Any]
+type JoinDecision = Decision[JoinResult, Any]
 
 
 def join(draft: ConsumerDraft, request: Join) -> JoinDecision:
@@ -236,7 +236,7 @@ def _check_member(
     return member.classic
 
 
-LeaveDecision: TypeAlias = Decision[LeaveResult, Any]
+type LeaveDecision = Decision[LeaveResult, Any]
 
 
 def leave(draft: ConsumerDraft, members: Sequence[LeavingMember]) -> LeaveDecision:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -36,7 +36,7 @@ from flowlog.broker.regex import MatchingTopics
 from flowlog.broker.shard_runtime.machine import Now
 
 Partition = tuple[UUID, int]
-ConsumerRecord: TypeAlias = ModernRecord[MemberMetadata, CurrentAssignment] | RegexRecord
+type ConsumerRecord = ModernRecord[MemberMetadata, CurrentAssignment] | RegexRecord
 
 
 class ConsumerState(ModernState[MemberMetadata, CurrentAssignment, RegexRecord]):

@@ -13,7 +13,7 @@ Source: `CurrentAssignmentBuilder` in apache/kafka 4.3, group-coordinator; KIP-8
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Set
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -22,7 +22,7 @@ from flowlog.broker.groups.records.consumer import CurrentAssignment, MemberStat
 from flowlog.broker.groups.records.modern import Target
 from flowlog.errors import KafkaError
 
-Reported: TypeAlias = Mapping[UUID, Set[int]]
+type Reported = Mapping[UUID, Set[int]]
 """The partitions that a member says it owns."""
 
 

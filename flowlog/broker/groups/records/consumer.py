@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from flowlog.wire.record_fields import (
@@ -57,7 +57,7 @@ from .modern import (
 )
 from .types import GroupKind, MemberProtocol
 
-Owned: TypeAlias = Mapping[UUID, Mapping[int, int]]
+type Owned = Mapping[UUID, Mapping[int, int]]
 """Partitions by topic, none of them empty, each with the epoch in which it was assigned."""
 
 NOTHING_OWNED: Final[Owned] = {}

@@ -8,7 +8,7 @@ Each kind writes them under keys of its own, and one more record that only this 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord
@@ -29,7 +29,7 @@ from flowlog.wire.record_fields import (
 
 from .types import GroupKind
 
-Target: TypeAlias = Mapping[UUID, frozenset[int]]
+type Target = Mapping[UUID, frozenset[int]]
 """A member's target assignment: non-empty partition sets by topic id."""
 
 NOTHING: Final[Target] = {}
@@ -58,10 +58,6 @@ class TargetEpoch(NamedTuple):
     timestamp_ms: int = 0
 
 
-M = TypeVar("M")
-A = TypeVar("A")
-
-
 class EpochRecord(NamedTuple):
     """The record of a group's epoch; None deletes it."""
 
@@ -78,7 +74,7 @@ class TargetEpochRecord(NamedTuple):
     epoch: TargetEpoch | None
 
 
-class MemberRecord(NamedTuple, Generic[M]):
+class MemberRecord[M](NamedTuple):
     """The record of a member's metadata, whose type `M` depends on the kind of group."""
 
     kind: GroupKind
@@ -96,7 +92,7 @@ class TargetRecord(NamedTuple):
     target: Target | None
 
 
-class AssignmentRecord(NamedTuple, Generic[A]):
+class AssignmentRecord[A](NamedTuple):
     """The record of a member's current assignment, whose type `A` depends on the kind of group."""
 
     kind: GroupKind
@@ -105,7 +101,7 @@ class AssignmentRecord(NamedTuple, Generic[A]):
     current: A | None
 
 
-ModernRecord: TypeAlias = (
+type ModernRecord[M, A] = (
     EpochRecord | TargetEpochRecord | MemberRecord[M] | TargetRecord | AssignmentRecord[A]
 )
 

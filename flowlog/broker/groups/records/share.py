@@ -17,7 +17,7 @@ Source: ShareGroup*Key.json and ShareGroup*Value.json in apache/kafka, group-coo
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from flowlog.wire.record_fields import (
@@ -84,8 +84,8 @@ class NamedPartitions(NamedTuple):
     partitions: frozenset[int]
 
 
-TopicStates: TypeAlias = Mapping[UUID, NamedPartitions]
-TopicNames: TypeAlias = Mapping[UUID, str]
+type TopicStates = Mapping[UUID, NamedPartitions]
+type TopicNames = Mapping[UUID, str]
 
 _NO_TOPICS: Final[TopicStates] = {}
 _NO_NAMES: Final[TopicNames] = {}

@@ -6,7 +6,7 @@ A *shard* is a coordinator's state for one partition of its internal topic.
 from __future__ import annotations
 
 import enum
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from flowlog.broker.shard_runtime.machine import CoordinatorMarker, RecordProducer
@@ -97,5 +97,5 @@ class GroupRecord(NamedTuple):
     stored: StoredGroup | None
 
 
-GroupsRecord: TypeAlias = Any
+type GroupsRecord = Any
 """A record of any kind: one of `records.CODECS`."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Set
 from itertools import chain
-from typing import TypeAlias
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -83,7 +82,7 @@ class ShareDraft(ModernDraft[ShareMember, ShareAssignment, StatePartitionsRecord
         return assign(subscriptions, assignable(state, self.topics), state.targets)
 
 
-StatesDecision: TypeAlias = Decision[None, ShareRecord]
+type StatesDecision = Decision[None, ShareRecord]
 
 
 def keys(group_id: str, topics: TopicStates) -> list[SharePartitionKey]:

@@ -7,7 +7,7 @@ another coordinator stores.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -28,7 +28,7 @@ from flowlog.broker.groups.records.types import CommittedOffset, GroupKind
 from flowlog.broker.groups.requests import CommitRequest
 from flowlog.broker.shard_runtime.machine import Now
 
-ShareRecord: TypeAlias = ModernRecord[ShareMember, ShareAssignment] | StatePartitionsRecord
+type ShareRecord = ModernRecord[ShareMember, ShareAssignment] | StatePartitionsRecord
 
 
 class ShareGroupState(ModernState[ShareMember, ShareAssignment, StatePartitionsRecord]):

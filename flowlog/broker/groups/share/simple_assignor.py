@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from flowlog.broker.groups.records.modern import NOTHING, Target
 
-Partition: TypeAlias = tuple[UUID, int]
+type Partition = tuple[UUID, int]
 
 SIMPLE: Final = "simple"
 

@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.acls import OPERATIONS, Operation, Resource
 
-R = TypeVar("R")
 
-
-def answer_when_ready(answer: R | Awaitable[R], render: Callable[[R], Any]) -> Any | Awaitable[Any]:
+def answer_when_ready[R](
+    answer: R | Awaitable[R], render: Callable[[R], Any]
+) -> Any | Awaitable[Any]:
     """Render a result as a response; return an awaitable if the result is still pending."""
     if isinstance(answer, Awaitable):
         return _render_later(answer, render)
     return render(answer)
 
 
-async def _render_later(answer: Awaitable[R], render: Callable[[R], Any]) -> Any:
+async def _render_later[R](answer: Awaitable[R], render: Callable[[R], Any]) -> Any:
     return render(await answer)
 
 

@@ -29,7 +29,7 @@ def answer_backup(encoded: bytes, context: RequestContext) -> Any:
     response = messages.describe_log_dirs.DescribeLogDirsResponse
     try:
         question = msgspec.msgpack.decode(encoded, type=Question)
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         return response(error_code=ErrorCode.invalid_request)
     if question.completed and question.completed.cluster_id == context.services.cluster_id:
         return _record(question.completed, question, context)

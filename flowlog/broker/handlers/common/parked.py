@@ -11,14 +11,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Generator, Iterable
 from time import monotonic
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from flowlog.broker.replication.partition import Partition
 
-R = TypeVar("R")
 
-
-class Parked(Generic[R]):
+class Parked[R]:
     """A delayed request, due when it is woken or after its timeout.
 
     The connection then calls `answer`, which returns the response, of type `R`.
@@ -72,7 +70,7 @@ class Parked(Generic[R]):
         return self.answer()
 
 
-class ParkedProduce(Parked[R]):
+class ParkedProduce[R](Parked[R]):
     """A write with acks=all: due once each of its batches is committed or has lost its leader."""
 
     __slots__ = ("_pending",)
@@ -100,7 +98,7 @@ class ParkedProduce(Parked[R]):
         self.on_readable(0)
 
 
-class ParkedFetch(Parked[R]):
+class ParkedFetch[R](Parked[R]):
     """A consumer's fetch: due once enough bytes are readable, or a partition has moved."""
 
     __slots__ = ("_missing_bytes", "reads_committed")

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -44,7 +44,6 @@ GATHERING_PASSES: Final = 2
 """A small response waits for the requests that are ready, and includes their records: a fetch costs
 as much as many small writes. On an idle event loop that takes microseconds."""
 
-R = TypeVar("R")
 logger = logging.getLogger(__name__)
 
 
@@ -77,7 +76,7 @@ def leader_endpoint(context: RequestContext) -> list[NodeEndpoint]:
     return [] if address is None else [NodeEndpoint(quorum.leader_id, address.host, address.port)]
 
 
-def fetch_for_follower(
+def fetch_for_follower[R](
     request: FetchRequest,
     context: RequestContext,
     respond: Callable[[list[FetchTopicResult], int], R],

@@ -9,7 +9,7 @@ Source: `validateAcknowledgementBatches`, `handleAcknowledgements`, `KafkaApis` 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import anyio
@@ -27,7 +27,7 @@ from .context import RequestContext
 MEMBER_ID_LENGTH_MAX: Final = 36
 RENEW_SINCE: Final = 2
 
-Outcomes: TypeAlias = dict[TopicPartition, KafkaError | None]
+type Outcomes = dict[TopicPartition, KafkaError | None]
 
 
 def check_member(request: Any) -> None:
@@ -194,10 +194,7 @@ def by_topic(partitions: Iterable[TopicPartition]) -> dict[UUID, list[TopicParti
     return topics
 
 
-R = TypeVar("R")
-
-
-async def run_per_partition(
+async def run_per_partition[R](
     request: Any,
     operation: Callable[[SharePartitionKey, Any], Awaitable[R]],
     render: Callable[[int, R], Any],

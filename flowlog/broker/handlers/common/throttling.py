@@ -14,7 +14,7 @@ from copy import copy
 from dataclasses import replace
 from functools import partial
 from time import perf_counter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
@@ -34,8 +34,6 @@ BETWEEN_BROKERS: Final = frozenset({27, 83, 84, 85, 86, 87})
 BROKER_CLIENT_ID: Final = re.compile(r"broker-\d+-|raft-client-\d+$")
 """Brokers also send each other requests that clients send, such as CreateTopics."""
 THROTTLE_FIELD: Final = "throttle_time_ms"
-
-T = TypeVar("T")
 
 
 def limits_of(context: RequestContext) -> Mapping[str, Limit]:
@@ -177,7 +175,7 @@ class _Meter:
         self._api, self._context, self._limit = api, context, limit
         self._is_fetch = api.key in (FETCH, SHARE_FETCH)
 
-    def timed(self, step: Callable[..., T], *arguments: Any) -> T:
+    def timed[T](self, step: Callable[..., T], *arguments: Any) -> T:
         if self._limit is None:
             return step(*arguments)
         started_s = perf_counter()
@@ -209,7 +207,7 @@ class _Meter:
                 response.throttle_time_ms = throttle_ms
         return self.timed(self._api.write, version, response)
 
-    def _recorded(self, step: Callable[..., T], *arguments: Any) -> T:
+    def _recorded[T](self, step: Callable[..., T], *arguments: Any) -> T:
         try:
             return self.timed(step, *arguments)
         finally:

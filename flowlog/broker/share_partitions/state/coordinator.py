@@ -11,7 +11,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
 from uuid import UUID
 
 import anyio
@@ -108,8 +107,6 @@ class PrunableLog:
 
 
 logger = logging.getLogger(__name__)
-
-R = TypeVar("R")
 
 
 def coordinator_key(key: SharePartitionKey) -> str:
@@ -247,7 +244,7 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
 
     # Internals.
 
-    async def _execute(self, key: SharePartitionKey, decide: Decide[ShareStateShard, R]) -> R:
+    async def _execute[R](self, key: SharePartitionKey, decide: Decide[ShareStateShard, R]) -> R:
         shard = await self._loaded_shard(key)
         return await result_of(shard.execute(decide))
 

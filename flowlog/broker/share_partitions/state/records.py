@@ -22,7 +22,7 @@ import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord
@@ -45,7 +45,7 @@ from flowlog.wire.record_fields import (
     value_of_version_0,
 )
 
-Batches: TypeAlias = tuple[StateBatch, ...]
+type Batches = tuple[StateBatch, ...]
 """Ascending by offset, non-overlapping, with equal adjacent batches merged."""
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -94,7 +94,7 @@ class ShareStateConfig:
     cold_snapshot_interval_ms: int = 300_000  # cold.partition.snapshot.interval.ms
 
 
-PartitionExists: TypeAlias = Callable[[UUID, int], bool]
+type PartitionExists = Callable[[UUID, int], bool]
 
 
 class ShareStateShard:

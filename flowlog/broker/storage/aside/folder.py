@@ -110,7 +110,7 @@ def read_aside(files: ReadableFiles, path: str) -> Aside:
             high_watermark=int(note["high.watermark"]),
             epochs=[(int(epoch), int(offset)) for epoch, offset in pairs],
         )
-    except (FileNotFoundError, CorruptCheckpointError, KeyError, ValueError):
+    except FileNotFoundError, CorruptCheckpointError, KeyError, ValueError:
         return survey(files, path, key)
 
 
@@ -120,7 +120,7 @@ def survey(files: ReadableFiles, path: str, key: tuple[UUID, int]) -> Aside:
         topic = decode_partition_metadata(
             read_file(files, f"{path}/{names.PARTITION_METADATA}")
         ).topic
-    except (FileNotFoundError, CorruptCheckpointError):
+    except FileNotFoundError, CorruptCheckpointError:
         topic = str(key[0])
     epochs, end_offset = LeaderEpochCache(), 0
     start_offset = None

@@ -78,5 +78,5 @@ def _report(message: msgspec.Struct) -> None:
 if __name__ == "__main__":
     try:
         main()
-    except (ParentGoneError, BrokenPipeError, KeyboardInterrupt):
+    except ParentGoneError, BrokenPipeError, KeyboardInterrupt:
         sys.exit(1)

@@ -28,7 +28,7 @@ def boot_id() -> str:
     try:
         with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
             return file.read().strip()
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return ""
 
 

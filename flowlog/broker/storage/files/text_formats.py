@@ -70,7 +70,7 @@ def decode_checkpoint(data: bytes, *, fields: int) -> list[list[str]]:
     try:
         lines = body.decode("ascii").splitlines()
         count = int(lines[0])
-    except (UnicodeDecodeError, ValueError, IndexError):
+    except UnicodeDecodeError, ValueError, IndexError:
         raise CorruptCheckpointError("no count at the start") from None
     rows = [line.split(" ") for line in lines[1:]]
     if len(rows) != count or count > LINES_MAX or not body.endswith(b"\n"):
@@ -140,7 +140,7 @@ def decode_partition_metadata(data: bytes) -> PartitionMetadata:
             pairs.get("log_id", ""),
             "tiered" in pairs,
         )
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         raise CorruptCheckpointError("partition.metadata is incomplete") from None
 
 

@@ -228,7 +228,7 @@ class LogSegment:
         if self._indexes is None:
             try:
                 self._indexes = self.load_indexes()
-            except (CorruptIndexError, FileNotFoundError):
+            except CorruptIndexError, FileNotFoundError:
                 self.rebuild_indexes()
             assert self._indexes is not None
         return self._indexes

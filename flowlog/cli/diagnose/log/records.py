@@ -207,7 +207,7 @@ def read_topics(files: ReadableFiles, data_directory: str) -> dict[UUID, TopicFa
                     replay(image, _good_batches(file))
                 finally:
                     file.close()
-    except (OSError, FlowlogError, LookupError):
+    except OSError, FlowlogError, LookupError:
         return None  # The damage is reported when the metadata log itself is verified.
     return {topic_id: _facts(image, topic.name) for topic_id, topic in image.topics_by_id.items()}
 

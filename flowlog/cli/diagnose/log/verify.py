@@ -145,5 +145,5 @@ def _topic(files: ReadableFiles, path: str) -> str | None:
         return next(
             (row["value"] for row in properties(files, path, ": ") if row["key"] == "topic"), None
         )
-    except (OSError, FlowlogError):
+    except OSError, FlowlogError:
         return None

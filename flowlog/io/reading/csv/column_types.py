@@ -230,6 +230,6 @@ def _all_fit(parse: Callable[[str], object], cells: Iterable[str]) -> bool:
         for cell in cells:
             if cell.strip() not in MISSING:
                 parse(cell)
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return False
     return True

@@ -52,7 +52,7 @@ class IsoTimes:
     def _read_day(self, text: str) -> str | None:
         try:
             return self._reader.day(text).isoformat()
-        except (ValueError, TwoMeaningsError):
+        except ValueError, TwoMeaningsError:
             return None
 
     def _hour(self, text: str) -> str | None:

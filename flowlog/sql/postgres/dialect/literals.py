@@ -90,7 +90,7 @@ def typed_literal(text: str, kind: str) -> Value:
             ]
             return Value(f"[{', '.join(items)}]::{duckdb_type(kind)}", kind)
         spelled = text if kind == "text" else _for_duckdb(text.strip(), kind)
-    except (ValueError, LookupError, ArithmeticError):
+    except ValueError, LookupError, ArithmeticError:
         hint = "write it in ISO 8601" if kind.startswith(("date", "time")) else ""
         hint = hint or "to compare a field with any text, cast the field, as in ms::text"
         raise UnsupportedTypesError(f"the literal {text!r} as {type_name(kind)}", hint) from None

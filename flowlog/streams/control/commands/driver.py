@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
-
-P = TypeVar("P")
-R = TypeVar("R")
 
 
 @dataclass(frozen=True, slots=True)
-class PlannedCommand(Generic[P, R]):
+class PlannedCommand[P, R]:
     """A command that has surveyed the cluster and made its plan. Nothing has changed yet.
 
     P is the type of the plan, and R that of the result of applying it.
@@ -24,7 +20,9 @@ class PlannedCommand(Generic[P, R]):
     plan_again: Callable[[], P] | None = None
 
 
-def run_command(command: PlannedCommand[P, R], confirm: Callable[[], None] | None = None) -> R:
+def run_command[P, R](
+    command: PlannedCommand[P, R], confirm: Callable[[], None] | None = None
+) -> R:
     """Apply a command's plan. `confirm` asks the user, and raises unless they agree."""
     plan = command.plan
     if confirm is not None:

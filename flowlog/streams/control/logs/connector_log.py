@@ -11,7 +11,7 @@ is a repair by the user: a source takes a new snapshot, or a sink's target is wr
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -127,7 +127,6 @@ class Recomputing(ConnectorEvent, frozen=True):
     is_done: bool
 
 
-E = TypeVar("E", bound=ConnectorEvent)
 _EVENTS: Any = (
     SinkMoved
     | SinkReplay
@@ -147,7 +146,7 @@ class ConnectorLog(ControlLog[ConnectorEvent]):
     def __init__(self, admin: Admin, app: str) -> None:
         super().__init__(admin, connector_log_topic(app), _EVENTS)
 
-    def find(self, kind: type[E], topic: str, topic_id: str) -> list[E]:
+    def find[E: ConnectorEvent](self, kind: type[E], topic: str, topic_id: str) -> list[E]:
         """The events of a topic that have been read, oldest first."""
         events = (
             event for event in self.entries if isinstance(event, kind) and event.topic == topic

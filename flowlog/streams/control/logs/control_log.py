@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from concurrent.futures import Future
 from itertools import chain
 from math import inf
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -25,7 +25,6 @@ from flowlog.streams.ports import Admin
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
-E = TypeVar("E")
 
 LOOK_S: Final = 2.0
 """How often `poll` looks whether the topic exists, or has been replaced."""
@@ -33,7 +32,7 @@ SETTINGS: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.
 _FORMAT_HEADER: Final = "flowlog.format"
 
 
-class ControlLog(Generic[E]):
+class ControlLog[E]:
     """A reader and writer of one control log, whose entries have type E. It is not thread-safe.
 
     It is not thread-safe. Nothing connects until it is used, and a missing topic is an empty log.

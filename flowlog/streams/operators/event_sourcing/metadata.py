@@ -53,7 +53,7 @@ def metadata_in(headers: Mapping[str, Any]) -> dict[str, str]:
     _check_size(encoded)
     try:
         return _decode(encoded)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         raise ValueError(f"the header {METADATA} must be a JSON object of strings") from None
 
 

@@ -99,7 +99,7 @@ def unseal(secret: bytes, key: bytes, stored: bytes, headers: Headers) -> tuple[
             else (name, value)
             for name, value in headers
         ]
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise StateError(
             f"an event of key {key!r} cannot be decrypted with the key's secret",
             code="EVENTS_BROKEN",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from itertools import count, islice
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.operator import Operator
@@ -145,10 +145,7 @@ class WindowedFold(Operator):
         return self._emit.when in (When.TIME, When.CHANGE)
 
 
-W = TypeVar("W", bound=Hashable)
-
-
-class Waiting(Generic[W]):
+class Waiting[W: Hashable]:
     """A queue of suppressed windows, each with the stream time of its first change not yet emitted.
 
     W is the type that identifies a window.

@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
@@ -27,7 +27,7 @@ from flowlog.streams.ports import Transport
 from flowlog.streams.runtime.links import Links
 from flowlog.streams.runtime.step_runner import StepRunner
 from flowlog.streams.runtime.steps.surroundings import Surroundings
-from flowlog.streams.runtime.tasks.shares import S
+from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import OpenStore
 from flowlog.streams.stored.kept_results import KeptResults
@@ -108,7 +108,7 @@ class JobTools:
     backlog: Backlog | None = None
 
 
-class Job(ABC, Generic[S]):
+class Job[S: Share](ABC):
     """The base class of a long-running job, such as a backfill. `S` is the type of its state in each task.
 
     An instance lasts for one session. Only the task thread calls it.
@@ -146,10 +146,10 @@ class Job(ABC, Generic[S]):
                 break
         return has_worked
 
-    def catch_up(self, topics: Collection[str]) -> None:
+    def catch_up(self, topics: Collection[str]) -> None:  # noqa: B027 - most jobs have no log
         """Read the job's log to its end if it is among these topics. Only a lockstep worker does."""
 
-    def close(self) -> None:
+    def close(self) -> None:  # noqa: B027 - most jobs have no readers
         """Close its readers."""
 
     @contextmanager

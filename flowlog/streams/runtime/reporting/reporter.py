@@ -234,7 +234,7 @@ def _wait_of(task: Task) -> tuple[str, str]:
         return "calls", f"the calls of {', '.join(steps)}"
     try:
         wait = task.progress.hindrances.waits_for()
-    except (RuntimeError, LookupError, ValueError):  # The task thread changed what it was reading.
+    except RuntimeError, LookupError, ValueError:  # The task thread changed what it was reading.
         wait = None
     if wait is None and (
         steps := [stage.node.name for stage in task.calls.stages if stage.records]

@@ -124,4 +124,6 @@ class Sampler:
         last_s = time.monotonic()
         while not self._is_closed.wait(jitter.uniform(*INTERVAL_S)):
             before_s, last_s = last_s, time.monotonic()
-            self._times.add(sys._current_frames().get(self._watched), self._session, last_s - before_s)
+            self._times.add(
+                sys._current_frames().get(self._watched), self._session, last_s - before_s
+            )

@@ -317,7 +317,7 @@ def _encoded(value: Any, serde: Serde[Any] | None) -> bytes | None:
         if hasattr(value, "model_dump_json"):
             value = value.model_dump_json()
         return value.encode() if isinstance(value, str) else msgspec.json.encode(value)
-    except (TypeError, ValueError, OverflowError, RecursionError):
+    except TypeError, ValueError, OverflowError, RecursionError:
         return ascii(value).encode()
 
 

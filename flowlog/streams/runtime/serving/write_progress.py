@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Generator, Hashable, Iterator,
 from concurrent.futures import Future
 from functools import partial
 from math import inf
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from flowlog.base.background import new_future
 from flowlog.client.errors import ClientError, is_transient
@@ -29,14 +29,11 @@ from flowlog.streams.topology.analysis.ways import Hop, Ways
 from flowlog.streams.topology.passes.patterns import pattern_of
 from flowlog.streams.topology.topology import TaskId
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
-
 END_CHECK_S: Final = 1.0
 """A write that is not processed by then is looked for. With `acks=1`, it is not there at once."""
 RETRY_S: Final = 0.1
 
-Waiting = Generator[str, None, V]
+type Waiting[V] = Generator[str, None, V]
 """Work that yields what it waits for; "" while it does not know yet."""
 
 
@@ -47,7 +44,7 @@ class _Commit(NamedTuple):
     position: TaskPosition | None
 
 
-class _SharedRequest(Generic[K, V]):
+class _SharedRequest[K: Hashable, V]:
     """One kind of request, which answers all who have asked since the last one was sent."""
 
     def __init__(self, send: Callable[[Collection[K]], Future[Mapping[K, V]]]) -> None:
@@ -216,10 +213,12 @@ class WriteProgress:
 
     # Requests
 
-    def _shared(self, fetch: Callable[[Collection[K]], Mapping[K, V]]) -> _SharedRequest[K, V]:
+    def _shared[K: Hashable, V](
+        self, fetch: Callable[[Collection[K]], Mapping[K, V]]
+    ) -> _SharedRequest[K, V]:
         return _SharedRequest(lambda keys: self._admin.in_background(partial(fetch, keys)))
 
-    def _answer(
+    def _answer[K: Hashable, V](
         self,
         request: _SharedRequest[K, V],
         keys: Collection[K],

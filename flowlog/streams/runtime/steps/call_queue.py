@@ -190,7 +190,7 @@ class CallQueue(ABC):
         """For how long it has had its first record. Any thread may ask."""
         try:
             first = next(iter(self.records.values()))
-        except (StopIteration, RuntimeError):  # The task thread has just changed the records.
+        except StopIteration, RuntimeError:  # The task thread has just changed the records.
             return 0.0
         return self._pool.now_s() - max(first.since_s, self._created_s)
 

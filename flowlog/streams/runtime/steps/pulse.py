@@ -13,12 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from flowlog.streams.serdes.dataclass_json import is_native
 from flowlog.streams.serdes.serde import Serde
-
-T = TypeVar("T")
 
 
 class Pulse:
@@ -48,14 +46,14 @@ class Pulse:
         vars(call)["inlined"] = function, self
         return call
 
-    def before_each(self, results: Iterable[T]) -> Iterator[T]:
+    def before_each[T](self, results: Iterable[T]) -> Iterator[T]:
         """Pass on what a generator yields."""
         for result in results:
             if self.is_due:
                 self.beat()
             yield result
 
-    def before_serde(self, serde: Serde[T]) -> Serde[T]:
+    def before_serde[T](self, serde: Serde[T]) -> Serde[T]:
         """Wrap a store's JSON serde: its type may have slow validators or serializers."""
         if serde.format != "json" or is_native(serde.encode):
             return serde

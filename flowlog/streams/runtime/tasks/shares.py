@@ -8,7 +8,7 @@ The task and the worker's loop ask `Shares` for the sum, and need not know who h
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.graph.nodes import Node
@@ -105,8 +105,6 @@ class Share:
         """A commit is durable."""
 
 
-S = TypeVar("S", bound=Share)
-
 JoinJobs = Callable[["Task", TaskPosition], Sequence[Share]]
 """Makes the jobs' shares of a new task from its last commit."""
 
@@ -121,7 +119,7 @@ class Shares:
         self._polled: Sequence[Share] = ()
         self._add_up()
 
-    def of(self, kind: type[S]) -> S:
+    def of[S: Share](self, kind: type[S]) -> S:
         """The share of one job."""
         return next(share for share in self.all if isinstance(share, kind))
 

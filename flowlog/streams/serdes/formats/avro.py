@@ -108,7 +108,7 @@ class Avro:
             )  # Always first: the schema with nulls can read this one, but not the reverse.
             try:
                 return start + self._write(value)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 if not (self._is_derived and self._absent.are_possible):
                     raise
                 if self._absent.without_nulls(plain := dumper(self._kind)(value)) != plain:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from flowlog.errors import ConfigError
 from flowlog.registry.schemas import Schema, head_of
@@ -14,8 +14,6 @@ from flowlog.streams.serdes.serde import Converted, Serde
 from flowlog.streams.serdes.typed_json import type_name
 
 from .link import AnyRegistry, Cached, RegistryLink
-
-T = TypeVar("T")
 
 
 class Place(NamedTuple):
@@ -45,7 +43,7 @@ class Codec(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False)
-class TopicFormat(Serde[T]):
+class TopicFormat[T](Serde[T]):
     """A declared format for values of type `T`, as `fl.avro` returns it, not yet bound to a topic.
 
     Anywhere but in a topic, it acts as the serde `inside`.

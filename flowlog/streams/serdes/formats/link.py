@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from flowlog.base.extras import MissingExtraError
 from flowlog.errors import ConfigError
@@ -15,8 +15,6 @@ from flowlog.registry.types import parse
 if TYPE_CHECKING:
     from flowlog.config.sections import HttpSettings
     from flowlog.registry.client import Registry
-
-T = TypeVar("T")
 
 
 class MemoryRegistry:
@@ -44,7 +42,7 @@ class MemoryRegistry:
         return self.register(subject, schema)
 
 
-AnyRegistry: TypeAlias = "Registry | MemoryRegistry"
+type AnyRegistry = Registry | MemoryRegistry
 
 
 class RegistryLink:
@@ -126,7 +124,7 @@ def writer_schema(registry: AnyRegistry, schema_id: int, kind: SchemaType) -> An
         ) from None
 
 
-class Cached(Generic[T]):
+class Cached[T]:
     """A cache of objects (`T`) that a serde derives from the schema registry.
 
     An example is a decoder per schema id.

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from datetime import date, datetime, time
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from uuid import UUID
 
 import msgspec
@@ -21,8 +21,6 @@ from flowlog.schema.class_fields import writes_aliases
 from flowlog.streams.serdes.losses import parts_of
 from flowlog.streams.serdes.numbers import plain_number
 from flowlog.streams.serdes.typed_json import models_in
-
-T = TypeVar("T")
 
 _ATOMS: Final = (bytes, bytearray, datetime, date, time, Decimal, UUID)
 _SCALARS: Final = frozenset((*_ATOMS, str, int, float, bool, types.NoneType))
@@ -41,7 +39,7 @@ def dumper(kind: Any) -> Callable[[Any], Any]:
     return lambda value: to_builtins(adapter.dump_python(value, **options))
 
 
-def with_defaults(kind: Any, write: Callable[[Any], T]) -> Callable[[Any], T]:
+def with_defaults[T](kind: Any, write: Callable[[Any], T]) -> Callable[[Any], T]:
     """Have a function of msgspec write every field of a dataclass.
 
     msgspec leaves a default in the class when it reads, and then omits the field when it writes.

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from msgspec.msgpack import Decoder, Encoder
 
@@ -35,13 +35,13 @@ from .debezium_columns import NANOSECONDS, Columns, Unit
 from .plain_values import dumper, loader, with_defaults
 from .whole_keys import read_fields, whole_keys
 
-T = TypeVar("T")
-
 _DECIMAL_DIGITS_MAX: Final = 16_383  # PostgreSQL's, after the point
 _numbers: Final = count(1)
 
 
-def serde(kind: type[T], *, encode: Callable[[T], bytes], decode: Callable[[bytes], T]) -> Serde[T]:
+def serde[T](
+    kind: type[T], *, encode: Callable[[T], bytes], decode: Callable[[bytes], T]
+) -> Serde[T]:
     """A format of your own, as in `app.topic("odd", value=fl.serde(Order, encode=dump, decode=load))`.
 
     If either function raises, the record follows `on_error`.
@@ -67,7 +67,7 @@ def serde(kind: type[T], *, encode: Callable[[T], bytes], decode: Callable[[byte
     return topic_format("serde", kind, lambda _: Codec(encode_to_bytes, decode), own)
 
 
-def msgpack(kind: type[T]) -> Serde[T]:
+def msgpack[T](kind: type[T]) -> Serde[T]:
     """MessagePack. It needs no registry and no extra. Times with a zone are read back in UTC."""
     json_serde(kind)  # It refuses the same types.
     pack, unpack = Encoder(enc_hook=plain_number).encode, Decoder().decode
@@ -80,7 +80,7 @@ def msgpack(kind: type[T]) -> Serde[T]:
     return topic_format("msgpack", kind, lambda place: for_keys if place.is_key else codec)
 
 
-def avro(
+def avro[T](
     kind: type[T],
     *,
     schema: str | Mapping[str, Any] | None = None,
@@ -112,7 +112,7 @@ def avro(
     return topic_format("avro", kind, avro_format.codec, schema_type=avro_format.schema_type)
 
 
-def protobuf(kind: type[T], *, subject: str | None = None, register: bool = True) -> Serde[T]:
+def protobuf[T](kind: type[T], *, subject: str | None = None, register: bool = True) -> Serde[T]:
     """Protobuf with a schema registry, for a class that protoc has generated.
 
     It needs flowlog's extra `protobuf`. The options are those of `fl.avro`.
@@ -128,7 +128,7 @@ def protobuf(kind: type[T], *, subject: str | None = None, register: bool = True
     return topic_format("protobuf", kind, partial(codec, kind, Registration(subject, register)))
 
 
-def json_schema(
+def json_schema[T](
     kind: type[T],
     *,
     schema: str | Mapping[str, Any] | None = None,
@@ -149,7 +149,7 @@ def json_schema(
     return topic_format("json-schema", kind, make_codec, schema_type=schema_type)
 
 
-def debezium(
+def debezium[T](
     kind: type[T],
     *,
     scale: Scale | None = None,
@@ -176,7 +176,7 @@ def debezium(
     )
 
 
-def debezium_key(
+def debezium_key[T](
     column: str | Sequence[str],
     kind: type[T],
     *,

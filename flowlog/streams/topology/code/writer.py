@@ -209,7 +209,7 @@ class CodeWriter:
         self._drop_unused("headers", "key")
         try:
             return self._compiled()
-        except (SyntaxError, RecursionError, MemoryError):  # Python's ways to refuse deep blocks.
+        except SyntaxError, RecursionError, MemoryError:  # Python's ways to refuse deep blocks.
             moved = with_deep_blocks_moved(self._lines)
         self._lines = [line.text for line in moved]
         self._steps = [self._steps[line.origin] for line in moved]

@@ -124,7 +124,7 @@ def members_of(data_type: DataType) -> tuple[DataType, ...]:
 def _result_type(function: Callable[[Any], Any]) -> DataType:
     try:
         result = describe(type_hints(function)["return"])
-    except (KeyError, NameError, TypeError):
+    except KeyError, NameError, TypeError:
         return ANY_JSON
     has_order = all(part.kind in (*_ORDERED, "tuple", "union") for part in result.walk())
     return result if has_order or not is_for_type_checkers(function) else ANY_JSON

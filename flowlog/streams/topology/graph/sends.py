@@ -46,7 +46,7 @@ def _sent_by(function: Any, context: str, callers: Collection[Any]) -> Iterator[
         return
     try:
         body = _Body(inspect.unwrap(function))
-    except (OSError, TypeError, SyntaxError):  # It has no source.
+    except OSError, TypeError, SyntaxError:  # It has no source.
         yield None
         return
     parents = {child: node for node in body.nodes for child in ast.iter_child_nodes(node)}

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import repeat
 from numbers import Integral
 from operator import attrgetter, floordiv, sub
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from flowlog.errors import ConfigError
 from flowlog.schema.type_hints import type_hints
@@ -21,9 +21,6 @@ from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.serdes.subclass_fields import SubclassWatch
 from flowlog.streams.serdes.typed_json import is_dict, type_name
 
-K = TypeVar("K")
-V = TypeVar("V")
-
 TimestampOf = Callable[[Any], int]
 Partitioner = Callable[[Any, Any, int], int]
 
@@ -32,7 +29,7 @@ _MILLISECOND: Final = timedelta(milliseconds=1)
 _NO_FIELDS: Final = (str, bytes, int, float, list, tuple)
 
 
-class Topic(Generic[K, V]):
+class Topic[K, V]:
     """A topic with the types of its keys and values.
 
     `key_serde` is None if the app did not declare a key type: keys are then passed through, and
@@ -226,7 +223,7 @@ def _time_of_entry(name: str, value: Any, to_ms: TimestampOf = event_time_ms_of)
 def _field_reader(field: str, value_type: Any) -> TimestampOf:
     try:
         hints = type_hints(value_type)
-    except (NameError, TypeError):
+    except NameError, TypeError:
         hints = {}
     if hints and field not in hints and not hasattr(value_type, field):
         raise ConfigError(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from flowlog.streams.topology.graph.nodes import (
     Node,
@@ -20,7 +20,6 @@ from flowlog.streams.topology.topology import (
 )
 
 Root = SourceNode | TableSourceNode
-N = TypeVar("N", bound=Node)
 
 
 @dataclass
@@ -46,7 +45,7 @@ class Compilation:
     readers: dict[Node, Node] = field(default_factory=dict)
     parts: list[list[Root]] = field(default_factory=list)
 
-    def steps_of(self, kind: type[N]) -> list[N]:
+    def steps_of[N: Node](self, kind: type[N]) -> list[N]:
         """The steps of one class.
 
         For a pass that rewrites the steps of one kind. Any other pass asks for facts.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
-from typing import TypeVar
 
 from flowlog.acls import Operation, Resource
 from flowlog.base.background import in_background
@@ -37,8 +36,6 @@ from flowlog.streams.transports.shared.producer_rules import owner_of
 from .sender import end_transaction_of
 from .upgrade_transaction import transaction
 
-T = TypeVar("T")
-
 
 class KafkaAdmin(ClusterLogs, Admin):
     """The admin client for a cluster's topics and groups. It reads and writes records with librdkafka."""
@@ -53,7 +50,7 @@ class KafkaAdmin(ClusterLogs, Admin):
         }
         return ClusterShape(metadata.cluster_id or "", len(metadata.brokers), replicas)
 
-    def in_background(self, call: Callable[[], T]) -> Future[T]:
+    def in_background[T](self, call: Callable[[], T]) -> Future[T]:
         return in_background(call, "flowlog-admin")
 
     def needed_brokers(

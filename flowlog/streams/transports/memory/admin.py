@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import TypeVar
 
 from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
 from flowlog.client.groups import GroupDetail, GroupMember
@@ -28,8 +27,6 @@ from .log import Log
 from .machine import Killed, Machine
 from .readers import MemoryReader
 
-T = TypeVar("T")
-
 
 class MemoryAdmin(Admin):
     """An admin client that reads and changes the topics and groups of the in-memory cluster."""
@@ -47,7 +44,7 @@ class MemoryAdmin(Admin):
     def describe_cluster(self) -> ClusterShape:
         return ClusterShape(self._cluster.id, 1, {})
 
-    def in_background(self, call: Callable[[], T]) -> Future[T]:
+    def in_background[T](self, call: Callable[[], T]) -> Future[T]:
         future = Future[T]()
         try:
             future.set_result(call())

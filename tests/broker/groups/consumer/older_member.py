@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from kio.schema.errors import ErrorCode
 
@@ -20,8 +20,6 @@ from flowlog.broker.shard_runtime.machine import Decision, Reply
 from flowlog.errors import KafkaError
 
 from ..world import GROUP, World
-
-R = TypeVar("R")
 
 COUNTS = {"a": 4, "b": 3}
 ALL = frozenset((topic, n) for topic, count in COUNTS.items() for n in range(count))
@@ -165,7 +163,7 @@ class Older:
         self.forget()
 
 
-def ask(world: World, decide: Callable[[], Decision[R, Any]]) -> R | Reply[R] | ErrorCode:
+def ask[R](world: World, decide: Callable[[], Decision[R, Any]]) -> R | Reply[R] | ErrorCode:
     """The answer, or the error that the client hears in its place."""
     try:
         decision = decide()

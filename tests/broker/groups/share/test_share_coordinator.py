@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 import anyio
@@ -46,7 +46,6 @@ pytestmark = pytest.mark.anyio
 
 WRITTEN = Path(replaying.__file__).with_name("share_coordinator.txt")
 
-T = TypeVar("T")
 
 A, B = UUID(int=1), UUID(int=2)
 TOPICS = FixedTopics([Topic("a", A, 2), Topic("b", B, 1)])
@@ -117,7 +116,7 @@ class Cluster:
         return await result(self.groups.delete_group(GROUP))
 
 
-async def result(answer: T | Awaitable[T]) -> T:
+async def result[T](answer: T | Awaitable[T]) -> T:
     return await answer if isinstance(answer, Awaitable) else answer
 
 

@@ -151,7 +151,7 @@ class CompactionUnderCrashes(RuleBasedStateMachine):
         try:
             for _ in self._cleaning(NO_LIMIT):
                 pass
-        except (StorageError, OSError):
+        except StorageError, OSError:
             pass
         self.files.heal()
         self.lose_power(rng)

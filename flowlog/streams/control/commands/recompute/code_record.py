@@ -69,7 +69,7 @@ class RecordFile:
         """The record; None for data that only `flowlog worker` or an earlier release has written."""
         try:
             return msgspec.json.decode(self._path.read_bytes(), type=CodeRecord)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return None
 
     def update(self, **fields: object) -> None:

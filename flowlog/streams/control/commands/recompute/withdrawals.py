@@ -32,7 +32,7 @@ class Withdrawals:
     def read(self) -> dict[str, list[str]]:
         try:
             return msgspec.json.decode(self._path.read_bytes(), type=dict[str, list[str]])
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return {}
 
     def add(self, source: str, names: Sequence[str]) -> None:

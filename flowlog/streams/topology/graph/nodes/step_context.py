@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from flowlog.streams.functions.context import Ctx, Send
 from flowlog.streams.functions.signatures import Parameter
@@ -19,9 +19,6 @@ from flowlog.streams.state.store import Store
 
 if TYPE_CHECKING:
     from .base import Node, OperatorNode
-
-T = TypeVar("T")
-OperatorT = TypeVar("OperatorT", bound=Operator)
 
 
 class Pulse(Protocol):
@@ -36,9 +33,9 @@ class Pulse(Protocol):
 
     def before(self, function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]: ...
 
-    def before_each(self, results: Iterable[T]) -> Iterator[T]: ...
+    def before_each[T](self, results: Iterable[T]) -> Iterator[T]: ...
 
-    def before_serde(self, serde: Serde[T]) -> Serde[T]: ...
+    def before_serde[T](self, serde: Serde[T]) -> Serde[T]: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,7 +85,9 @@ class StepContext:
     has_event_ids: Callable[[], bool] = lambda: True
     may_split_causes: Callable[[], bool] = lambda: True
 
-    def operator_of(self, node: OperatorNode, kind: type[OperatorT]) -> OperatorT:
+    def operator_of[OperatorT: Operator](
+        self, node: OperatorNode, kind: type[OperatorT]
+    ) -> OperatorT:
         """The operator of another step or store of the task, which must be of this kind."""
         operator = self.operators(node)
         assert isinstance(operator, kind), node.name

@@ -38,7 +38,7 @@ class ModuleSource:
         try:
             self.tree = ast.parse(text)
             compiled = compile(self.tree, "<source>", "exec", dont_inherit=True)
-        except (SyntaxError, ValueError, RecursionError):
+        except SyntaxError, ValueError, RecursionError:
             self.tree = ast.parse("")
             compiled = compile(self.tree, "<source>", "exec")
         self._codes = set(codes_in(compiled))
