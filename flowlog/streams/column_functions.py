@@ -33,9 +33,9 @@ _PURE: Final = (abs, bool, float, int, len, max, min, round, str, Decimal)
 _CONSTANTS: Final = (*SCALARS, bool, NoneType, Decimal, date, datetime, timedelta, EnumType)
 _HARMLESS: Final = (
     *("BINARY_", "BUILD_", "CALL", "COMPARE_OP", "CONTAINS_OP", "CONVERT_VALUE", "COPY", "FORMAT_"),
-    *("IS_OP", "JUMP_FORWARD", "JUMP_IF", "KW_NAMES", "LOAD_ATTR", "LOAD_CONST", "LOAD_DEREF"),
-    *("LOAD_FAST", "LOAD_GLOBAL", "LOAD_METHOD", "LOAD_SMALL_INT", "NOP", "NOT_TAKEN", "POP_TOP"),
-    *("POP_JUMP_FORWARD", "POP_JUMP_IF", "PRECALL", "PUSH_NULL", "RESUME", "RETURN_CONST"),
+    *("IS_OP", "JUMP_FORWARD", "LOAD_ATTR", "LOAD_CONST", "LOAD_DEREF"),
+    *("LOAD_FAST", "LOAD_GLOBAL", "LOAD_SMALL_INT", "NOP", "NOT_TAKEN", "POP_TOP"),
+    *("POP_JUMP_IF", "PUSH_NULL", "RESUME"),
     *("RETURN_VALUE", "STORE_FAST", "SWAP", "TO_BOOL", "UNARY_"),
 )
 """How the names of the allowed instructions begin. Those of a newer Python only cost speed."""

@@ -8,6 +8,7 @@ from datetime import timedelta
 from types import FrameType
 from typing import Final
 
+from flowlog.base.code_constants import constants_of
 from flowlog.base.text_values import DURATION_UNITS_MS, parse_duration
 from flowlog.errors import ConfigError
 
@@ -68,7 +69,7 @@ def warn_of_seconds(number: int, *, is_per_record: bool = False) -> None:
 def _is_constant(number: int, frame: FrameType) -> bool:
     """Whether a function has the number in its code, or reads it from its module."""
     code = frame.f_code
-    values = (*code.co_consts, *map(frame.f_globals.get, code.co_names))
+    values = (*constants_of(code), *map(frame.f_globals.get, code.co_names))
     return any(type(value) is int and value == number for value in values)
 
 

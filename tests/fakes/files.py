@@ -8,7 +8,6 @@ a directory's changes in order).
 from __future__ import annotations
 
 import errno
-import itertools
 import os
 import random
 from collections.abc import Callable, Sequence
@@ -187,7 +186,7 @@ class MemoryFiles:
         self.now_ms = 0
         """Modification time of files written from now on."""
         self._boots = 1
-        self._changes = itertools.count(1)
+        self._changes = iter(range(1, 2**63))  # Unlike `itertools.count`, it can be pickled.
         self.open_count = 0
         self.sync_count = 0
         self.free = self.total = 1 << 40

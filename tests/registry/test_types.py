@@ -56,7 +56,7 @@ def test_json_is_encoded_as_avro_with_defaults_and_within_32_bits():
     schema = parse(Resolved(text))
     encode = schema.json_encoder(None)
     assert schema.to_json(encode(b'{"a": 1}')) == b'{"a":1,"b":"-0.01"}'
-    with pytest.raises(ValueError, match="32 bits"):
+    with pytest.raises(ValueError, match="out of range for int"):
         encode(b'{"a": 3000000000, "b": 1}')
 
 

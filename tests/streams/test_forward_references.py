@@ -11,6 +11,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.running.shipping import pack_app, unpack_app
+from flowlog.streams.topology.identity.used_code.objects import field_types
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -120,3 +121,13 @@ def test_a_lazy_annotation_gets_its_import_for_type_checkers():
         return [Row(number or 0)] * 2
 
     assert repr(results(app, None)[1].price) == "Decimal('0')"
+
+
+def test_the_search_for_used_code_sees_the_fields_beside_an_undefined_name():
+    class Price: ...
+
+    class Offer:
+        price: Price
+        extras: list[Missing]
+
+    assert field_types(Offer) == {"price": Price, "extras": "list[Missing]"}

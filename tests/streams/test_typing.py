@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 from pathlib import Path
-from typing import get_args
+from typing import Any, get_args
 
 import pytest
 from mypy import api
@@ -109,5 +109,5 @@ def test_annotations_with_and_without_the_optional_types_work_at_run_time() -> N
     with app.test() as t:
         t.execute(sums, "ada", Add(1))
         assert [record.value for record in t.read("keys")] == [t.table(last_key)["ada"]] == ["ada"]
-    assert get_args(fl.Aggregate[str, int]) == (str, int)
+    assert get_args(fl.Aggregate[str, int]) == (str, int, Any, Any)
     assert get_args(fl.Aggregate[str, int, Add, Add]) == (str, int, Add, Add)

@@ -135,10 +135,6 @@ class Parsed:
     def _has_logical_types(self) -> bool:
         return any(map(_meaning, self._types))
 
-    @cached_property
-    def _has_small_integers(self) -> bool:
-        return any(schema["type"] == "int" and not _meaning(schema) for schema in self._types)
-
     def definition(self, schema: Any) -> Any:
         """A part of the schema as a dict, or as a list for a union."""
         return self.named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
@@ -233,11 +229,6 @@ class Parsed:
         payload = self.write(datum)
         if (back := self.read(payload)) != datum and (loss := next(_losses(datum, back), None)):
             raise ValueError(loss)
-        if self._has_small_integers:  # fastavro writes and reads an int as a long.
-            try:
-                fastavro.validate(back, self.schema)
-            except fastavro.validation.ValidationError as error:
-                raise ValueError(f"an int has 32 bits in Avro: {error.errors[0]}") from None
         return payload
 
     def to_json(self, payload: bytes) -> bytes:

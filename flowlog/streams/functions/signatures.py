@@ -296,9 +296,7 @@ def _returns_nothing(function: Callable[..., Any]) -> bool:
         return False
     ends, before = [], None
     for instruction in dis.get_instructions(code):
-        if instruction.opname == "RETURN_CONST":
-            ends.append(instruction.argval is None)
-        elif instruction.opname == "RETURN_VALUE":
+        if instruction.opname == "RETURN_VALUE":
             is_none = before is not None and before.opname == "LOAD_CONST" and before.argval is None
             ends.append(is_none and not instruction.is_jump_target)
         before = instruction

@@ -182,10 +182,12 @@ async def test_a_flush_goes_on_without_its_waiter_and_close_waits_for_it(
     append(log, make_batch)
     synced: list[str] = []
     memory_home.files.fail_when(lambda op, path: synced.append(path) if op == "sync" else None)
+    disk = SlowDisk(memory_home.files)
     with anyio.CancelScope() as scope:
         scope.cancel()
         await commits.flush(log)
     assert log.recovery_point == 0
+    disk.let_go(2)
     await commits.close()
     assert log.recovery_point == 2
     assert {path[-4:] for path in synced} >= {".log", "ndex"}

@@ -3,6 +3,7 @@
 import json
 from contextlib import nullcontext
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -268,9 +269,8 @@ def test_a_resync_waits_while_the_sink_makes_progress_in_the_new_generation():
     admin.write(TOPIC, b"a", b"b", b"c")
     assert not run_command(sink_resync.prepare_sink_resync(admin, sink, reports.append)).empties
     admin.busy_groups.add(sink.group)
-    writer = Mock(
-        spec=["stored_offsets", "write", "stored_checksums", "may_start_over", "start_over"]
-    )
+    methods = "stored_offsets", "write", "stored_checksums", "may_start_over", "start_over"
+    writer = SimpleNamespace(**{name: Mock() for name in methods})
     writer.stored_offsets.return_value = writer.stored_checksums.return_value = {}
     sink.sink.open, admin.clock.on_sleep = lambda run: nullcontext(writer), work
     run_command(sink_resync.prepare_sink_resync(admin, sink, reports.append))

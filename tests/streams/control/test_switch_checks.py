@@ -1,6 +1,7 @@
 """What a switch checks and records while both versions stand still, and what a rebuild leaves."""
 
 import re
+from contextlib import closing
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -50,6 +51,11 @@ def both(make=code, **position):
 def switching(admin, topology, kept=(), **options):
     plan = RebuildPlan("app", 1, 2, (), (), (), (), (), tuple(kept))
     return VersionSwitch(admin, topology, plan, RebuildOptions(**options))
+
+
+def pending_differences(admin, topology, kept=()):
+    with closing(PendingResults(admin, topology, "app", kept)) as pending:
+        return [*pending.differences()]
 
 
 def put(admin, topic, *letters):
@@ -191,10 +197,10 @@ def test_timers_that_only_one_version_has_are_counted(lost, repeated):
     [name] = filter(None, (node.time.pending_store for _, node in topology.stores()))
     admin.write(f"app-{name}-changelog", b"both", INPUTS_KEY, *[b"a", b"b"][:lost])
     admin.write(f"app.v2-{name}-changelog", b"both", *[b"c"][:repeated], value=b"2")
-    found = [*PendingResults(admin, topology, "app", ()).differences()]
+    found = pending_differences(admin, topology)
     text = f"the timers of watch differ: {lost} would never give their results, and {repeated} may"
     assert [one.startswith(text) for one in found] == [True] * bool(lost or repeated)
-    assert [*PendingResults(admin, topology, "app", ["watch", name]).differences()] == []
+    assert pending_differences(admin, topology, ["watch", name]) == []
 
 
 def test_new_failures_are_counted_by_step_with_those_that_are_no_longer_known():
@@ -437,7 +443,7 @@ def test_open_sessions_that_only_one_version_has_are_counted(time_ms, old, new, 
     for app, sessions in ("app", old), ("app.v2", new):
         keys = (session_serde(BYTES).encode(fl.Windowed(b"k", *one)) for one in sessions)
         admin.write(f"{app}-t-changelog", *keys)
-    found = [*PendingResults(admin, topology, "app", ()).differences()]
+    found = pending_differences(admin, topology)
     assert [tuple(map(int, re.findall(r"\d+", one))) for one in found] == [counts] * bool(counts)
 
 

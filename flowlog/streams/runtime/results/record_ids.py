@@ -188,7 +188,7 @@ def may_read_id(function: Callable[..., Any]) -> bool:
             instruction.argval if isinstance(instruction.argval, tuple) else (instruction.argval,)
         )
         if "LOAD_FAST" in instruction.opname and names[0] in loaded:
-            is_attribute = following.opname in ("LOAD_ATTR", "LOAD_METHOD")
+            is_attribute = following.opname == "LOAD_ATTR"
             if names[0] in loaded[:-1] or not is_attribute or following.argval == "id":
                 return True
     return False

@@ -46,7 +46,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 _NOT_KEPT: Final = (
     "%s: a restart would repeat a finished call, because its result cannot be stored: %s"
 )
-_SUSPENDING: Final = {"GET_AWAITABLE", "GET_AITER", "GET_ANEXT", "BEFORE_ASYNC_WITH", "SEND"}
+_SUSPENDING: Final = {"GET_AWAITABLE", "GET_AITER", "GET_ANEXT", "SEND"}
 _NEED_A_LOOP: Final = {
     "create_task",
     "ensure_future",

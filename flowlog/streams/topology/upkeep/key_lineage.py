@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterator
 
+from flowlog.base.code_constants import constants_of
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.nodes import (
@@ -172,5 +173,5 @@ def _key_name(node: Node) -> str:
         for constant in code.co_consts
         if isinstance(constant, str) and constant.isidentifier()
     ]
-    is_indexed = any(isinstance(constant, int) for constant in code.co_consts)
+    is_indexed = any(isinstance(constant, int) for constant in constants_of(code))
     return ("" if is_indexed else ".".join([*code.co_names, *fields])) or node.name

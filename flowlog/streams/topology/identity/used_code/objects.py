@@ -5,6 +5,7 @@ from __future__ import annotations
 import dis
 import re
 import typing
+from annotationlib import Format, ForwardRef, get_annotations
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -145,7 +146,14 @@ def field_types(cls: type) -> dict[str, Any]:
     try:
         return typing.get_type_hints(cls, include_extras=True)
     except Exception:  # An annotation may name a local class, or be any expression.
-        return dict(vars(cls).get("__annotations__", {}))
+        hints = get_annotations(cls, format=Format.FORWARDREF)
+    texts = get_annotations(cls, format=Format.STRING) if hints else {}
+    return {name: texts[name] if _is_undefined(hint) else hint for name, hint in hints.items()}
+
+
+def _is_undefined(hint: Any) -> bool:
+    """Whether a part of an annotation names something that does not exist."""
+    return isinstance(hint, ForwardRef) or any(map(_is_undefined, typing.get_args(hint)))
 
 
 def is_app(value: object) -> bool:
