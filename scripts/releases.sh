@@ -1,7 +1,7 @@
 # Sourced by the scripts that run a released commit, once .venv-test exists and conda.sh is sourced.
 
 python=$PWD/.venv-test/bin/python
-release_version=${FLOWLOG_RELEASE_PYTHON:-3.14}
+release_version=${FLOWLOG_RELEASE_PYTHON:-$(< .python-version)}
 export FLOWLOG_RELEASES=$PWD/.releases/$release_version
 packages() { "$1" -c 'import sysconfig; print(sysconfig.get_path("purelib"))'; }
 

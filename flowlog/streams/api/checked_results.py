@@ -3,6 +3,8 @@
 Python has no intersection of types, and no type variable that another one bounds. So `Fitting`
 has two signatures, and a function must fit both. The first gives its own types, which the
 decorated function keeps. The second says what it has to return.
+
+In the decorators, `Written` is the type of that topic's values. It is `Any` for a name, a sink or no output.
 """
 
 # No call has to choose between the two signatures of the protocol.

@@ -34,7 +34,8 @@ def main():
     )
     parser.add_argument("--schedule", type=int, default=0, help="other timing for the tree")
     options = parser.parse_args()
-    os.environ.setdefault("FLOWLOG_RELEASES", str(ROOT / ".releases"))
+    python = (ROOT / ".python-version").read_text().strip()
+    os.environ.setdefault("FLOWLOG_RELEASES", str(ROOT / ".releases" / python))
     if not Path(command(options.release)).exists():
         parser.error(f"{options.release} is not installed; run scripts/upgrade-test")
     corrections = [] if options.release == TREE else corrections_since(options.release)

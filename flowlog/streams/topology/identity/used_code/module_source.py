@@ -201,7 +201,7 @@ def _contains(function: FunctionSyntax, code: CodeType) -> bool:
         for line, end_line, start, end in code.co_positions()
         if line and end_line and end
     ]
-    if not spans:  # Python 3.12 notes no position for a constant that is returned.
+    if not spans:  # Python may note no position for a constant that is returned.
         return isinstance(body, ast.Constant) and body.value == code.co_consts[-1]
     first, last = (body.lineno, body.col_offset), (body.end_lineno or 0, body.end_col_offset or 0)
     return all(first <= start and end <= last for start, end in spans)
