@@ -51,7 +51,7 @@ def airline_names() -> dict[str, str]:
 
 
 def write_flights(flights: Iterable[Flight]) -> bytes:
-    """The text that `january` reads, compressed; equal flights give equal bytes."""
+    """The text that `january` reads, compressed, without the time of writing."""
     lines = [",".join(COLUMNS), *_lines(flights)]
     return gzip.compress(("\n".join(lines) + "\n").encode(), 9, mtime=0)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 from importlib.resources import files
 
 import pytest
@@ -14,9 +15,9 @@ def test_the_bundled_month_holds_the_january_of_nycflights13() -> None:
     assert january() == flights_of_2013(month=1)
 
 
-def test_writing_the_month_again_gives_the_bundled_bytes() -> None:
+def test_writing_the_month_again_gives_the_bundled_text() -> None:
     bundled = (files("flowlog.demo") / "data" / "january.csv.gz").read_bytes()
-    assert write_flights(january()) == bundled
+    assert gzip.decompress(write_flights(january())) == gzip.decompress(bundled)
 
 
 def test_the_bundled_data_stays_small() -> None:

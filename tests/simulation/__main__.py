@@ -12,6 +12,7 @@ import sys
 from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
+from multiprocessing import get_context
 
 from tests.simulation.mistakes import MISTAKES, Found, find
 
@@ -26,7 +27,7 @@ def main() -> int:
     parser.add_argument("--mistakes", action="store_true", help="find those put in on purpose")
     options = parser.parse_args()
     seeds = range(options.first, options.first + options.seeds)
-    with ProcessPoolExecutor(os.cpu_count(), initializer=_be_quiet) as processes:
+    with ProcessPoolExecutor(os.cpu_count(), get_context("fork"), _be_quiet) as processes:
         if options.mistakes:
             found = list(processes.map(partial(_find_mistake, seeds), MISTAKES))
             missed = found.count(None)

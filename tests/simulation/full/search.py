@@ -11,6 +11,7 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
 from functools import partial
+from multiprocessing import get_context
 from typing import Any
 
 Bugs = Mapping[str, Callable[[], AbstractContextManager[Any]]]
@@ -51,7 +52,7 @@ class Search:
             return 0
         seeds = range(options.first, options.first + options.seeds * options.every, options.every)
         with ProcessPoolExecutor(
-            options.jobs, initializer=partial(gc.set_threshold, 50_000)
+            options.jobs, get_context("fork"), initializer=partial(gc.set_threshold, 50_000)
         ) as pool:
             if options.planted is not None:
                 bugs = options.planted or self.planted_bugs()

@@ -6,7 +6,7 @@ import sys
 from collections import defaultdict
 from functools import partial
 from itertools import combinations, product
-from multiprocessing import Pool
+from multiprocessing import get_context
 
 from tests.streams.life.operations import OPERATIONS
 from tests.streams.life.planted import BUGS, search
@@ -59,7 +59,7 @@ if __name__ == "__main__":
         sys.exit(bool(biography.kind))
     seeds = range(options.first, options.first + options.seeds)
     gc.freeze()  # Otherwise each full collection walks through all modules.
-    with Pool(options.processes) as pool:
+    with get_context("fork").Pool(options.processes) as pool:
         if options.bugs:
             sys.exit(bool(report_bugs(pool.imap(partial(search, seeds=seeds), BUGS))))
         lives = []

@@ -19,7 +19,7 @@ With --orders an event-sourced shop charges its customers through outages, erasu
 import argparse
 import sys
 from functools import partial
-from multiprocessing import Pool
+from multiprocessing import get_context
 
 from flowlog.streams.operators import blocks
 from flowlog.streams.runtime.steps import batch_ways
@@ -76,7 +76,9 @@ if __name__ == "__main__":
     if options.replay is not None:
         print(outcome := chosen(options.replay, schedule=options.schedule))
         sys.exit(bool(outcome.differences))
-    with Pool(initializer=combine_small_batches if options.declared else None) as pool:
+    with get_context("fork").Pool(
+        initializer=combine_small_batches if options.declared else None
+    ) as pool:
         if options.planted:
             found = pool.starmap(first_problem, [(name, options.seeds) for name in BUGS], 1)
             for name, text in zip(BUGS, found, strict=True):
