@@ -507,7 +507,7 @@ def test_a_struct_that_omits_defaults_does_not_get_those_of_a_given_schema():
 def test_an_integer_that_does_not_fit_its_avro_type_is_refused():
     narrow = fl.avro(Visit, schema=VISIT)
     assert read_back(narrow, Visit(2**31 - 1, 1.0)).at == 2**31 - 1
-    with pytest.raises(ValueError, match="32 bits"):
+    with pytest.raises(ValueError, match="out of range for int"):
         read_back(narrow, Visit(2**31, 1.0))
     with pytest.raises(ValueError, match="would be read back"):
         read_back(fl.avro(list[float | int]), [2**53 + 1])

@@ -180,23 +180,23 @@ class TimestampOffset(NamedTuple):
 async def in_thread[T](work: Callable[[], T], environment: StorageEnvironment) -> T:
     """Run `work` in one of the threads that read records.
 
-    An error comes back as a value. Raised through the thread's future it would be in a reference
-    cycle, and keep the client's bytes until the garbage collector runs, which is rare.
+    An error comes back in a list that is then emptied. As the thread's result or exception it would be
+    in a reference cycle, and keep the client's bytes until the garbage collector runs, which is rare.
     """
-    result = await to_thread.run_sync(_caught, work, limiter=environment.record_threads)
-    if isinstance(result, Exception):
-        try:
-            raise result
-        finally:
-            del result
-    return result
+    errors: list[Exception] = []
+    results = await to_thread.run_sync(_caught, work, errors, limiter=environment.record_threads)
+    if errors:
+        raise errors.pop()
+    return results[0]
 
 
-def _caught[T](work: Callable[[], T]) -> T | Exception:
+def _caught[T](work: Callable[[], T], errors: list[Exception]) -> list[T]:
+    """The result alone, or nothing if an error was added to `errors`."""
     try:
-        return work()
+        return [work()]
     except Exception as error:
-        return error
+        errors.append(error)
+        return []
 
 
 def conform_inline(batch: RecordBatchView, config: LogConfig, now_ms: int) -> RecordBatchView:
