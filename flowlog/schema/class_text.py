@@ -84,17 +84,16 @@ class ClassWriter:
         self.left_out: list[str] = []
         """The fields whose names no class can have."""
         self.taken = {*_MODULES, *dir(builtins), *reserved}
-        self._defaults: set[str] = set()
-        """Within its class, a field with a value hides the type of the same name."""
+        self._hiding: set[str] = set()
+        """The fields that hide a type of their name within their class: those with a value, and all of a Struct."""
         for record in root.walk():
             names = [field.name for field in record.fields]
             for keeps_case in True, False:
                 own = field_names(names, keeps_case=keeps_case)
                 self.taken.update(own.values())
-                self._defaults.update(
-                    own[field.name]
-                    for field in record.fields
-                    if not field.is_required or (own[field.name] != field.name and keeps_case)
+                is_struct = keeps_case and any(own[name] != name for name in names)
+                self._hiding.update(
+                    own[field.name] for field in record.fields if is_struct or not field.is_required
                 )
         self._imports: dict[str, str] = {}
         self.classes: list[str] = []
@@ -163,7 +162,7 @@ class ClassWriter:
     def _name(self, name: str) -> str:
         if name not in self._imports:
             self._imports[name] = name
-            if name in self._defaults:
+            if name in self._hiding:
                 self._imports[name] = free_name(f"{name.capitalize()}Type", self.taken, "")
                 self.taken.add(self._imports[name])
         return self._imports[name]

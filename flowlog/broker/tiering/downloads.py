@@ -102,7 +102,7 @@ class Downloads:
 
     async def index(self, entry: Entry) -> SegmentIndex:
         if entry.stem not in self._indexes:
-            return await asyncio.shield(self.start(entry.stem, self._download_index, entry.stem))
+            return await _result_of(self.start(entry.stem, self._download_index, entry.stem))
         self._indexes.move_to_end(entry.stem)
         return self._indexes[entry.stem]
 
@@ -129,7 +129,7 @@ class Downloads:
         """Wait for the chunk with that offset."""
         while (chunk := self._find(log, offset)) is None or chunk.blocks is None:
             if chunk is not None:
-                await asyncio.shield(self._tasks[chunk])
+                await _result_of(self._tasks[chunk])
             elif await self._request(log, offset, ahead_bytes=0) is None:
                 await anyio.sleep(ROOM_WAIT_S)
         return chunk
@@ -207,3 +207,12 @@ class Downloads:
         chunk.blocks = blocks
         chunk.aborted = index.aborted_between(chunk.start_offset, chunk.end_offset)
         self._chunks.touch(chunk, self._clock.monotonic_ms())
+
+
+async def _result_of[T](task: asyncio.Task[T]) -> T:
+    """Wait for a task that goes on if the caller is cancelled.
+
+    `asyncio.shield` would then log the store's error as if it were a bug.
+    """
+    await asyncio.wait([task])
+    return task.result()
