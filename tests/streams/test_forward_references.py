@@ -11,7 +11,9 @@ import pytest
 
 import flowlog as fl
 from flowlog.running.shipping import pack_app, unpack_app
+from flowlog.streams.topology.identity.used_code.members import members_of
 from flowlog.streams.topology.identity.used_code.objects import field_types
+from flowlog.streams.topology.identity.used_code.own_code import OwnCode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -131,3 +133,12 @@ def test_the_search_for_used_code_sees_the_fields_beside_an_undefined_name():
         extras: list[Missing]
 
     assert field_types(Offer) == {"price": Price, "extras": "list[Missing]"}
+
+
+def test_the_annotations_of_a_class_without_source_are_not_one_of_its_methods():
+    class Offer:
+        cents: int
+
+        def net(self): ...
+
+    assert [member.name for member in members_of([], Offer, OwnCode([]))] == ["net"]

@@ -98,5 +98,8 @@ def _stored_name(name: str, cls: type | None) -> str:
 def _is_written(value: object, cls: type) -> bool:
     """Whether a member of a class without source is a method that no library has generated."""
     if isinstance(value, FunctionType):
-        return value.__code__.co_qualname.startswith(f"{cls.__qualname__}.")
+        code = value.__code__
+        return (
+            code.co_qualname.startswith(f"{cls.__qualname__}.") and code.co_name != "__annotate__"
+        )
     return isinstance(value, _METHODS)

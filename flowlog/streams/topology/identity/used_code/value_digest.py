@@ -118,6 +118,7 @@ class ValueDigest:
             (name, member)
             for name, member in sorted(vars(cls).items())
             if isinstance(member, FunctionType | staticmethod) or not name.startswith("__")
+            if not name.startswith("__annotate")  # It holds the class's docstring and line number.
         ]
         return self._text((cls.__name__, cls.__bases__, options, field_types(cls), members))
 
