@@ -43,6 +43,7 @@ RETIRED_FIELD_VERSIONS: Final[Mapping[tuple[str, str], tuple[int, ...]]] = {
     ("offset_fetch", "response"): (9, 7),
     ("produce", "request"): (12,),
     ("produce", "response"): (12,),
+    ("streams_group_heartbeat", "response"): (0,),
     ("txn_offset_commit", "request"): (5,),
     ("txn_offset_commit", "response"): (5,),
     ("update_features", "request"): (0,),
