@@ -262,4 +262,6 @@ def _clock(found: re.Match[str]) -> time:
         if not 1 <= hour <= 12:
             raise ValueError("is not a time of day")
         hour = hour % 12 + (12 if found["half"] == "pm" else 0)
+    if hour > 23:  # Python would read 24:00 as the start of the same day.
+        raise ValueError("is not a time of day")
     return time.fromisoformat(f"{hour:02}{found['rest'].replace(':', '')}{zone}")

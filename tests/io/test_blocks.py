@@ -114,6 +114,12 @@ def test_times_are_read_in_parts_as_the_parser_reads_them_whole(monkeypatch, see
     assert read_times(cells, **options) == whole
 
 
+def test_the_end_of_a_day_is_not_read_as_its_start():
+    [usual, end], _, _ = read_times(["3/28/2026 23:00", "3/28/2026 24:00"])
+    assert b"2026-03-28T23:00:00" in usual
+    assert "is not a date" in end
+
+
 def test_the_parser_sees_each_day_and_not_each_time(monkeypatch):
     parsed, parse, rng = [], spellings.date_readings, random.Random(0)
     monkeypatch.setattr(spellings, "date_readings", lambda cell: parsed.append(cell) or parse(cell))
