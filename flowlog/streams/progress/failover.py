@@ -54,6 +54,8 @@ class Failover:
         self._confirmed_s = first.confirmed_s
         self.writable_s = writable_s
         """When the producers can be back after the leader's last outage."""
+        self._followed_s = inf
+        """When the checks began. An outage counts from then if the leader has not answered yet."""
         self._noted_s = inf
         self._written_s = -inf
         """When the end offset last moved."""
@@ -91,8 +93,10 @@ class Failover:
         Call it before `note`. A gap between two answers is not enough: the worker itself may be
         slow.
         """
-        gap_s = now_s - self._confirmed_s
-        if TIMING.silent_s < gap_s < inf and view.failed_s > self._confirmed_s:
+        self._followed_s = min(self._followed_s, now_s)
+        since_s = self._followed_s if self._confirmed_s == -inf else self._confirmed_s
+        gap_s = now_s - since_s
+        if gap_s > TIMING.silent_s and view.failed_s > since_s:
             # A producer doubles its pause after each attempt, so that grows with the outage.
             self.writable_s = now_s + min(gap_s, TIMING.reconnect_s)
 
