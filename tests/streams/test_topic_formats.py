@@ -510,7 +510,8 @@ def test_an_integer_that_does_not_fit_its_avro_type_is_refused():
     with pytest.raises(ValueError, match="out of range for int"):
         read_back(narrow, Visit(2**31, 1.0))
     with pytest.raises(ValueError, match="would be read back"):
-        read_back(fl.avro(list[float | int]), [2**53 + 1])
+        read_back(fl.avro(list[float | str]), [2**53 + 1])
+    assert read_back(fl.avro(list[float | int]), [2**53 + 1]) == [2**53 + 1]
 
 
 @dataclass(frozen=True)
