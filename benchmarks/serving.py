@@ -7,8 +7,8 @@ turns, figures are medians of the rounds, and every answer is checked.
 
 `--flood` measures instead how fast the worker gets through a backlog, alone and beside 100 callers.
 
-`--baseline FOLDER` compares the commands with those of the flowlog in that checkout, which needs its
-native codec. Each side has its own caller, worker and broker, and the two take turns.
+`--baseline PYTHON` compares the commands with those of the flowlog that this interpreter has, which needs
+its native codec and psycopg. Each side has its own caller, worker and broker, and the two take turns.
 """
 
 from __future__ import annotations
@@ -257,14 +257,15 @@ async def _take_turns(running: RunningApp, turn_s: float) -> None:
 
 
 @contextmanager
-def _side(checkout: Path, turn_s: float) -> Iterator[Callable[[str], dict[str, float]]]:
-    """Start this benchmark on a checkout's flowlog, and yield the function that runs a turn there."""
+def _side(python: Path, turn_s: float) -> Iterator[Callable[[str], dict[str, float]]]:
+    """Start this benchmark on an interpreter's flowlog, and yield the function that runs a turn there."""
     with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "flowlog").symlink_to(checkout.resolve(strict=True) / "flowlog")
+        for package in "benchmarks", "tests":  # The checkout itself would bring its own flowlog.
+            Path(folder, package).symlink_to(ROOT / package)
         with subprocess.Popen(
-            [sys.executable, "-P", "-m", "benchmarks.serving", "--turns", str(turn_s)],
+            [python.absolute(), "-P", "-m", "benchmarks.serving", "--turns", str(turn_s)],
             cwd=folder,
-            env=os.environ | {"PYTHONPATH": f"{folder}{os.pathsep}{ROOT}"},
+            env=os.environ | {"PYTHONPATH": folder},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -280,8 +281,9 @@ def _side(checkout: Path, turn_s: float) -> Iterator[Callable[[str], dict[str, f
 
 def _beside_baseline(baseline: Path, round_count: int, turn_s: float) -> str:
     rows = []
+    pythons = Path(sys.executable), baseline
     with ExitStack() as stack:
-        sides = [stack.enter_context(_side(checkout, turn_s)) for checkout in (ROOT, baseline)]
+        sides = [stack.enter_context(_side(python, turn_s)) for python in pythons]
         for load in COMMAND_LOADS:
             _warm_up, *rounds = ([side(load) for side in sides] for _ in range(1 + round_count))
             for name in rounds[0][0]:
@@ -297,7 +299,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="few calls, to see that it runs")
     parser.add_argument("--flood", action="store_true", help="a backlog beside many lookups")
-    parser.add_argument("--baseline", type=Path, metavar="FOLDER", help="a checkout to compare")
+    parser.add_argument("--baseline", type=Path, metavar="PYTHON", help="that of another flowlog")
     parser.add_argument("--turns", type=float, help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)
     round_count = 1 if options.quick else 5

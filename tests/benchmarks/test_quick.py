@@ -211,7 +211,8 @@ def test_the_benchmark_of_tiered_storage_prints_its_tables() -> None:
 def test_the_benchmark_of_serving_prints_its_tables() -> None:
     assert "| commands, 100 callers |" in _run("benchmarks.serving")
     assert "| a backlog beside 100 callers |" in _run("benchmarks.serving", "--flood")
-    assert "| 100 callers: CPU ms of worker |" in _run("benchmarks.serving", "--baseline", ".")
+    beside_itself = _run("benchmarks.serving", "--baseline", sys.executable)
+    assert "| 100 callers: CPU ms of worker |" in beside_itself
 
 
 @pytest.mark.e2e
