@@ -24,7 +24,7 @@ class JoinMethods(AppCore):
 
     # A table is also a stream, so order matters: the first matching overload wins.
     @overload
-    def join[K, V, W, Written = Any](  # type: ignore[overload-overlap]
+    def join[K, V, W, Written = Any](  # type: ignore[overload-overlap]  # The narrower overload comes first, and wins.
         self,
         left: Table[K, V],
         right: Table[K, W],
@@ -36,7 +36,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W, Written]: ...
     @overload
-    def join[K, V, W, Written = Any](  # type: ignore[overload-overlap]
+    def join[K, V, W, Written = Any](  # type: ignore[overload-overlap]  # The narrower overload comes first, and wins.
         self,
         left: Table[K, V],
         right: Table[K, W],
@@ -48,7 +48,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W | None, Written]: ...
     @overload
-    def join[K, V, W, Written = Any](  # type: ignore[overload-overlap]
+    def join[K, V, W, Written = Any](  # type: ignore[overload-overlap]  # The narrower overload comes first, and wins.
         self,
         left: Table[K, V],
         right: Table[K, W],
@@ -60,7 +60,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V | None, W | None, Written]: ...
     @overload
-    def join[K, V, K2, W, Written = Any](  # type: ignore[overload-overlap]
+    def join[K, V, K2, W, Written = Any](  # type: ignore[overload-overlap]  # The narrower overload comes first, and wins.
         self,
         left: Table[K, V],
         right: Table[K2, W],
@@ -86,7 +86,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W, Written]: ...
     @overload
-    def join[K, V, K2, W, Written = Any](  # type: ignore[overload-overlap]
+    def join[K, V, K2, W, Written = Any](  # type: ignore[overload-overlap]  # The narrower overload comes first, and wins.
         self,
         left: Table[K, V],
         right: Table[K2, W],

@@ -43,7 +43,7 @@ class TableMethods(AppCore):
         self, source: str, *, key: type[K] | Serde[K], value: type[V] | Serde[V]
     ) -> Table[K, V]: ...
     @overload
-    def table[K, V](  # type: ignore[overload-overlap]
+    def table[K, V](  # type: ignore[overload-overlap]  # The narrower overload comes first, and wins.
         self, source: Topic[K, V]
     ) -> TopicTable[K, V]: ...
     @overload

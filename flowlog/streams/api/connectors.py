@@ -59,7 +59,7 @@ class SourceDecorator:
 
     # An `fl.Rec` is also a value, so order matters: the first matching overload wins.
     @overload
-    def __call__[K, V, P](  # type: ignore[overload-overlap]
+    def __call__[K, V, P](  # type: ignore[overload-overlap]  # The narrower overload comes first, and wins.
         self,
         function: Callable[
             [Any], Iterator[tuple[Rec[K, V], P]] | AsyncIterator[tuple[Rec[K, V], P]]

@@ -62,7 +62,7 @@ class CronDecorator[Written = Any]:
 
     # An `fl.Rec` is also a value, so order matters: the first matching overload wins.
     @overload
-    def __call__[**P, K, R](  # type: ignore[overload-overlap]
+    def __call__[**P, K, R](  # type: ignore[overload-overlap]  # The narrower overload comes first, and wins.
         self, function: Fitting[P, Iterator[Rec[K, R]], P, StepResult[Written]]
     ) -> StreamFunction[P, Iterator[Rec[K, R]], K, R]: ...
     @overload
@@ -70,7 +70,7 @@ class CronDecorator[Written = Any]:
         self, function: Fitting[P, Iterator[R], P, StepResult[Written]]
     ) -> StreamFunction[P, Iterator[R], str, R]: ...
     @overload
-    def __call__[**P, K, R](  # type: ignore[overload-overlap]
+    def __call__[**P, K, R](  # type: ignore[overload-overlap]  # The narrower overload comes first, and wins.
         self, function: Fitting[P, Awaitable[Rec[K, R] | None], P, StepResult[Written]]
     ) -> StreamFunction[P, Awaitable[Rec[K, R] | None], K, R]: ...
     @overload
@@ -78,7 +78,7 @@ class CronDecorator[Written = Any]:
         self, function: Fitting[P, Awaitable[R | None], P, StepResult[Written]]
     ) -> StreamFunction[P, Awaitable[R | None], str, R]: ...
     @overload
-    def __call__[**P, K, R](  # type: ignore[overload-overlap]
+    def __call__[**P, K, R](  # type: ignore[overload-overlap]  # The narrower overload comes first, and wins.
         self, function: Fitting[P, Rec[K, R] | None, P, StepResult[Written]]
     ) -> StreamFunction[P, Rec[K, R] | None, K, R]: ...
     @overload

@@ -88,7 +88,7 @@ def read_mapper(
     if result is UNSET and parent.value_serde is not None:
         result = key_type_of(function, parent.value_serde.type)
         if result is Any and (picked := picked_type(function, parent.value_serde.row_type)):
-            marked = Annotated[picked, FILLED]  # type: ignore[valid-type]  # See `is_generic`.
+            marked = Annotated[picked, FILLED]  # type: ignore[valid-type]  # It is made at run time, for `is_generic`.
             return read, replace(serde_for(Any), row_type=marked, decode=json_decoder(picked))
     return read, None if result is UNSET else serde_for(result)
 
