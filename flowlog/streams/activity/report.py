@@ -166,6 +166,7 @@ class TaskReport(Struct, frozen=True):
     stream_time_ms: -1 before any record.
     held_by: the partitions that have kept its stream time behind its other input for `held_s`.
     behind_s: by how much event time; None if they have had no record yet.
+    stuck: its partitions whose records do not move their time, each with `StuckTime.key_text`.
     restored, remaining: changelog records, while it is restoring.
     """
 
@@ -182,6 +183,7 @@ class TaskReport(Struct, frozen=True):
     held_by: tuple[str, ...] = ()
     held_s: float = 0.0
     behind_s: float | None = None
+    stuck: dict[str, str] = {}
 
 
 class ErrorReport(Struct, frozen=True):

@@ -117,7 +117,7 @@ class Hindrances:
 
     def _wait_of_time(self) -> Wait | None:
         """The input that keeps stream time behind the others, if a step depends on time."""
-        slowest = self._time.slowest() if self._time and self._plan.needs_time else None
+        slowest = self._time.slowest() if self._time and self._plan.waits_for_time else None
         if slowest is None:
             return None
         topic, number = slowest
@@ -142,7 +142,7 @@ class Hindrances:
         self._buffers.has_moved = False
         if (held_s := now_s - self._held_since_s) > patience_s:
             yield Alert(_LONG_WAIT, (task, held_s, self._wait_of_records()))
-        if self._time is not None and self._plan.needs_time:
+        if self._time is not None and self._plan.waits_for_time:
             yield from self._check_time(self._time, now_s)
 
     def _check_time(self, time: StreamTime, now_s: float) -> Iterator[Alert]:

@@ -24,6 +24,7 @@ class InputProgress:
     """
 
     __slots__ = (
+        "_has_aborts",
         "_limit",
         "awaits_producers",
         "buffered_count",
@@ -67,6 +68,8 @@ class InputProgress:
         self.given_silence: bool | None = None
         """Stands for the clock's verdict, in a rebuild and at the end of the input."""
         self._limit: int | None = None
+        self._has_aborts = False
+        """Whether an aborted transaction has followed the last message."""
         self.clear()
 
     def clear(self) -> None:
@@ -117,7 +120,12 @@ class InputProgress:
             return self.given_silence
         if not self.ends:
             return self.was_silent
-        return self.producers.silence_s(self.ends) >= self.wait_s and not self.is_behind
+        if not self.is_behind:
+            return self.producers.silence_s(self.ends) >= self.wait_s
+        # A producer that aborts all its transactions may always have one open.
+        if not (self._has_aborts and self.is_at_end and self.wait_s):
+            return False
+        return self.producers.silence_s(self.ends, until_s=self.complete_s) >= self.wait_s
 
     @property
     def awaits_own_steps(self) -> bool:
@@ -164,6 +172,7 @@ class InputProgress:
     def note_arrival(self, next_offset: int, now_s: float) -> None:
         """Note that the messages below this offset are about to be buffered."""
         self.received_offset, self.was_silent = next_offset, False
+        self._forget_aborts()
         if self.given_silence:
             self.given_silence = False
         if next_offset > self.ends.last_offset:
@@ -175,6 +184,7 @@ class InputProgress:
         Returns False if a transaction hides some of a table's first rows.
         """
         self.end_offset = end_offset
+        self._note_aborts()
         if self.is_loading and self.is_behind and self.complete_s == -inf:
             return False
         self.is_at_end = True
@@ -199,10 +209,29 @@ class InputProgress:
         if limit != self._limit:
             self._limit, self.ends, self.was_silent = limit, EndOffsets(), False
             self.ends.note(self.received_offset, now_s)
+            self._forget_aborts()
         if limit is not None:
             high_watermark = max(self.received_offset, min(high_watermark, limit))
         stays_silent = self.was_silent and not self.ends and high_watermark <= self.fetched_offset
+        if self.ends and high_watermark > self.ends.last_offset and self.is_silent:
+            self.producers.quiet_s = self.producers.heard_s(self.ends)  # Only a message ends it.
         self.ends.note(high_watermark, -inf if stays_silent else now_s, confirmed_s)
+        self._note_aborts()
+
+    def _note_aborts(self) -> None:
+        """If the first aborted transaction has ended, let later ones keep the silence going.
+
+        A committed one leaves one offset without a message, its marker. An aborted one leaves more.
+        """
+        if self._has_aborts or not self.received_offset + 1 < self.end_offset:
+            return
+        if self.end_offset <= self.ends.last_offset:
+            self._has_aborts = True
+            if self.producers.quiet_s is None:
+                self.producers.quiet_s = self.ends.written_s(self.end_offset - 1)
+
+    def _forget_aborts(self) -> None:
+        self._has_aborts, self.producers.quiet_s = False, None
 
     # What the buffer says
 

@@ -112,6 +112,7 @@ class Plan:
 
     follows_marks: its stream time comes from marks, not from the timestamps of records.
     needs_time: one of its steps, or one downstream, depends on time.
+    waits_for_time: such a step goes by the time of all input, and not by that of each key.
     streams: the inputs from other programs that move its time, unless nothing else does.
     plain_writes: the sorted topics that get records of its only input at once.
     tables: the inputs that move no time.
@@ -126,6 +127,7 @@ class Plan:
     partition_counts: Mapping[str, int]
     follows_marks: bool
     needs_time: bool
+    waits_for_time: bool
     streams: Collection[str]
     plain_writes: Collection[str]
     tables: Collection[str]

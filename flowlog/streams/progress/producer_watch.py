@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from .inputs import InputTopic
 from .timing import Timing
+from .waits import StuckTime
 
 MEASURE_S: Final = 1.0
 """The delay of at most one record is measured in this time, because that decodes it once more."""
@@ -34,6 +35,18 @@ class ProducerWatch:
         self._delay_max_s = max(0.0, timing.wait_s - timing.wake_s)
         self._arrived_s = self._measured_s = -inf
         self._batch: Sequence[Any] = ()
+        self._wait_s = timing.wait_s
+        self._stuck: StuckTime | None = None
+
+    @property
+    def stuck(self) -> StuckTime | None:
+        """The records that have kept the partition from being silent for a whole `wait`, without moving time.
+
+        Any thread may ask.
+        """
+        stuck = self._stuck
+        is_long = stuck is not None and stuck.last_s - stuck.since_s > self._wait_s
+        return stuck if is_long and not self._topic.progress.is_silent else None
 
     def note_arrival(self, first: Any, partition_ms: int, now_s: float) -> None:
         """Note that messages have arrived, and now and then measure the delay of the first.
@@ -58,22 +71,31 @@ class ProducerWatch:
         self._batch = messages
         self._producers.send_only_useless = False
 
-    def end_batch(self, partition_ms: int, *, is_known_useful: bool) -> bool:
+    def end_batch(self, partition_ms: int, *, has_moved_time: bool, is_history: bool) -> bool:
         """Return whether the messages have ended a silence.
 
-        Unless they are known to be useful, it decodes them until it finds one that is not late.
+        Unless they have moved time or belong to a history, it decodes them until it finds one that is not late.
         """
         messages, self._batch = self._batch, ()
-        times_ms = (self._usable_ms(message, partition_ms) for message in reversed(messages))
-        # A later timestamp that has not moved time is that of a record which could not be decoded.
-        is_useful = is_known_useful or any(
-            time_ms is not None and time_ms <= partition_ms for time_ms in times_ms
-        )
-        if is_useful:
-            self._producers.note_heard(self._arrived_s)
+        if has_moved_time or is_history:
+            self._stuck = None
+        elif (useful := self._last_useful(messages, partition_ms)) is not None:
+            since_s = self._arrived_s if self._stuck is None else self._stuck.since_s
+            self._stuck = StuckTime(partition_ms, since_s, self._arrived_s, useful.key())
         else:
             self._producers.send_only_useless = True
-        return is_useful
+            return False
+        self._producers.note_heard(self._arrived_s)
+        return True
+
+    def _last_useful(self, messages: Sequence[Any], partition_ms: int) -> Any:
+        """The last useful one of messages that have not moved time; None if there is none."""
+        for message in reversed(messages):
+            # A later timestamp is that of a record which could not be decoded.
+            time_ms = self._usable_ms(message, partition_ms)
+            if time_ms is not None and time_ms <= partition_ms:
+                return message
+        return None
 
     def _usable_ms(self, message: Any, partition_ms: int) -> int | None:
         """A record's time; None if it has none, is far ahead, or is late for all steps."""

@@ -26,7 +26,7 @@ from .plan import Plan, Saved, TaskName
 from .producer_watch import ProducerWatch
 from .stream_time import InputClock, StreamTime
 from .upstream import Upstream
-from .waits import Alert
+from .waits import Alert, StuckTime
 from .writer_commits import WriterCommits
 
 RECORDS_PER_MARK: Final = 1_000
@@ -235,6 +235,16 @@ class TaskProgress:
             if plan.needs_time
             else []
         )
+
+    def stuck_times(self) -> dict[str, StuckTime]:
+        """By name, its partitions whose records do not move their time, if other input may wait for that."""
+        plan = self._plan
+        is_shared = self.time is not None or any(written.is_awaited for written in plan.writes)
+        return {
+            f"{topic}-{plan.task.partition}": stuck
+            for topic, watch in self._watches.items()
+            if is_shared and plan.waits_for_time and (stuck := watch.stuck)
+        }
 
     # How far it is
 
@@ -514,8 +524,11 @@ class TaskProgress:
             )
         if watch := self._watches.get(topic):
             has_moved_time = self._times_moved_by(topic) != self._times_before_batch
-            is_useful = has_moved_time or topic in self.open_histories
-            if watch.end_batch(self._partition_ms(topic), is_known_useful=is_useful):
+            if watch.end_batch(
+                self._partition_ms(topic),
+                has_moved_time=has_moved_time,
+                is_history=topic in self.open_histories,
+            ):
                 self.hindrances.note_heard(topic)
         if self.time is None:
             return False

@@ -83,6 +83,32 @@ class TimeLag:
 
 
 @dataclass(frozen=True, slots=True)
+class StuckTime:
+    """A period in which a partition's records have not moved its event time.
+
+    since_s, last_s: when the first and the last of them arrived. key: that of the last.
+    """
+
+    time_ms: int
+    since_s: float
+    last_s: float
+    key: bytes | None
+
+    @property
+    def key_text(self) -> str:
+        """The key for a message, which it completes: "the last one has ..."."""
+        if self.key is None:
+            return "no key"
+        return f"the key {self.key.decode(errors='backslashreplace')!r:.80}"
+
+
+STUCK_CURE: Final = (
+    "If that clock is stuck, set it right or stop its producer. Windows with time_per_key=True wait"
+    " for no other key"
+)
+
+
+@dataclass(frozen=True, slots=True)
 class Silence:
     """A period in which some partitions had no records.
 

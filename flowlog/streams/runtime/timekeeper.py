@@ -16,6 +16,7 @@ from flowlog.streams.topology.graph.walks import steps_from
 
 from .links import Links
 from .step_runner import StepRunner
+from .stuck_clocks import StuckClocks
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -27,6 +28,7 @@ class Timekeeper:
         self._links = links
         self._tasks = tasks
         self._steps = steps
+        self._stuck_clocks = StuckClocks(links)
 
     def free_tasks(self) -> list[Task]:
         """The running tasks, except the writers that are too far ahead of the others of their topic."""
@@ -48,6 +50,7 @@ class Timekeeper:
         Called every `check_s`, after the tasks' turns.
         """
         guard = self._links.guard
+        self._stuck_clocks.check(self._tasks.running.values(), now_s)
         for task in self._tasks.running.values():
             if task.state.is_waiting or task.shares.holds_time:
                 continue

@@ -7,10 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import flowlog as fl
-from flowlog.cli.diagnose.doctor.app import check_lag, check_workers, obstacle_of
+from flowlog.cli.diagnose.doctor.app import check_lag, check_time, check_workers, obstacle_of
 from flowlog.streams.activity.summary import AppActivity, WorkerActivity
 from flowlog.streams.runtime.reporting.reporter import Reporter
 from flowlog.streams.transports.memory.log import Transaction
+from tests.cli.test_doctor import reading
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND
 from tests.streams.runtime.test_lagging_producers import counting, results, start_all
 
@@ -24,9 +25,10 @@ class Live:
         self.run = run
         self._start_ms = run.session.links.clock.now_ms() // 1000 * 1000
 
-    def send(self, part, second, value=1):
+    def send(self, part, second, value=1, *, key=b"k", transaction=None):
         value = value if isinstance(value, bytes) else json.dumps(value).encode()
-        self.run.write(part, row=(b"k", value, self._start_ms + second * 1000, None, None))
+        row = key, value, self._start_ms + second * 1000, None, None
+        self.run.write(part, row=row, transaction=transaction)
 
     def seconds(self, *bounds):
         for second in range(*bounds):
@@ -196,3 +198,81 @@ def test_doctor_advises_no_more_workers_for_an_open_transaction(start):
     run.cluster.write("in", (b"k", b"1", 0, None, None), 0, transaction)
     list(Live(run).seconds(2))
     assert lag_hint(activity_of(run)).endswith("waits for the records of in-0 from offset 0")
+
+
+@pytest.mark.parametrize("is_always_open", [False, True])
+@pytest.mark.parametrize("has_by", [False, True])
+def test_windows_close_beside_a_partition_that_gets_only_aborted_transactions(
+    start, has_by, is_always_open
+):
+    app, aborting = (counting(wait="10s"), SECOND) if has_by else (merged_counts(), OTHER)
+    live = Live(start_all(start, app))
+    live.send(aborting, 0)
+    end = live.run.hide(aborting)
+    for second in live.seconds(40):
+        live.send(FIRST, second)
+        if second % 2:
+            end(is_aborted=True)
+        if second % 2 == is_always_open and second:
+            end = live.run.hide(aborting)
+    assert results(live.run)[:35] == [2] + [1] * 34
+
+
+def merged_counts():
+    app = fl.App("app", wait="10s")
+    both = app.topic("in", value=int).merge(app.topic("other", value=int))
+    both.count(name="seen", window=fl.tumbling("1s"), emit="close").to("out")
+    return app
+
+
+@pytest.mark.parametrize("retry_s", [2, 25])
+def test_the_retry_of_a_long_transaction_that_was_aborted_is_in_time(start, retry_s):
+    live = Live(start_all(start, counting(wait="10s")))
+    live.send(SECOND, 0)
+    for second in live.seconds(70):
+        live.send(FIRST, second)
+        if second in (2, 23):
+            transaction = Transaction(live.run.now_s)
+            live.send(SECOND, 2, transaction=transaction)
+        if second in (20, 23 + retry_s):
+            live.run.cluster.end_transaction(transaction, is_aborted=second == 20)
+    assert results(live.run)[:55] == [2, 1, 2] + [1] * 52
+
+
+def stuck_sensor(live, part, *seconds):
+    for second in live.seconds(*seconds):
+        live.send(FIRST, second)
+        if second % 2:
+            live.send(part, 0, 2, key=b"sensor-7")
+
+
+@pytest.mark.parametrize("has_by", [False, True])
+def test_a_stuck_clock_is_named_with_its_key_and_stopping_it_lets_windows_close(
+    start, caplog, has_by
+):
+    live = Live(start_all(start, counting(wait="10s") if has_by else merged_counts()))
+    stuck, name = (SECOND, "in-1") if has_by else (OTHER, "other-0")
+    stuck_sensor(live, stuck, 0, 70)
+    assert results(live.run) == []
+    [line] = [line for line in caplog.messages if "sensor-7" in line]
+    assert f"wait for {name}. It has had records for" in line
+    assert (
+        "the last one has the key 'sensor-7'. If that clock is stuck, set it right or stop" in line
+    )
+    [finding] = check_time(reading(tasks=Reporter().report(live.run.session).tasks))
+    assert finding.message.endswith(
+        f"the records of {name} do not move its time, and the last has the key 'sensor-7'"
+    )
+    for second in live.seconds(70, 85):
+        live.send(FIRST, second)
+    assert len(results(live.run)) > 70
+    assert not any(task.stuck for task in Reporter().report(live.run.session).tasks)
+
+
+def test_daily_timestamps_in_all_partitions_get_no_warning(start, caplog):
+    live = Live(start_all(start, counting(wait="10s")))
+    for _ in live.seconds(100):
+        live.send(FIRST, 0)
+        live.send(SECOND, 0)
+    assert not caplog.messages
+    assert not list(check_time(reading(tasks=Reporter().report(live.run.session).tasks)))

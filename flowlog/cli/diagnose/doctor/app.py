@@ -26,6 +26,7 @@ from flowlog.streams.control.checks.stale_tables import stale_findings
 from flowlog.streams.control.logs.app_logs import read_stale_tables
 from flowlog.streams.control.planning.change_plan import advised_findings
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
+from flowlog.streams.progress.waits import STUCK_CURE
 from flowlog.streams.refusals import rebuild_hint
 from flowlog.streams.topology.graph.names import gather_topic
 from flowlog.streams.topology.topology import Topology
@@ -310,7 +311,8 @@ def check_calls(activity: AppActivity, before: AppActivity) -> Iterator[Finding]
 
 def check_time(activity: AppActivity) -> Iterator[Finding]:
     """One finding for each partition that keeps windows, joins and timers waiting."""
-    tasks = (task for worker in activity.workers if worker.report for task in worker.report.tasks)
+    tasks = [task for worker in activity.workers if worker.report for task in worker.report.tasks]
+    stuck = {name: key for task in tasks for name, key in task.stuck.items()}
     longest = {task.held_by: task for task in sorted(tasks, key=lambda task: task.held_s)}
     for partitions, task in sorted(entry for entry in longest.items() if entry[0]):
         message = f"time has waited for {listed(partitions)} for {short_duration(task.held_s)}"
@@ -318,6 +320,11 @@ def check_time(activity: AppActivity) -> Iterator[Finding]:
             message += f", and is {short_duration(task.behind_s)} behind the other input"
         if min(task.held_s, LAG_S if task.behind_s is None else task.behind_s) < LAG_S:
             yield Finding("time", "ok", message)
+        elif name := next((name for name in partitions if name in stuck), None):
+            message += (
+                f": the records of {name} do not move its time, and the last has {stuck[name]}"
+            )
+            yield Finding("time", "warning", message, f"windows close late. {STUCK_CURE}")
         elif task.wait_reason == "holding_writer":
             hint = "an earlier step holds results until it gets more input: give it idle_close="
             yield Finding("time", "warning", message, hint)

@@ -219,6 +219,7 @@ def _running(task: Task, counts: TaskCounts, now_s: float) -> TaskReport:
         waits_for=text,
         wait_reason=reason,
         stream_time_ms=task.stream_time_ms,
+        stuck={name: stuck.key_text for name, stuck in task.progress.stuck_times().items()},
     )
     if (lag := task.progress.hindrances.time_lag) is None or now_s - lag.since_s < HELD_MIN_S:
         return report

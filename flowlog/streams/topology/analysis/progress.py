@@ -25,7 +25,7 @@ from flowlog.streams.topology.topology import (
     Topology,
 )
 
-from .delays import backdated_ms, holders, is_awaited, outlasts_silence
+from .delays import backdated_ms, holders, is_awaited, outlasts_silence, waits_for_stream_time
 from .joined_rows import has_independent_writers
 from .loops import inputs_behind, waiting_pairs
 from .used_fields import time_fields
@@ -63,6 +63,7 @@ def plan_progress(
             )
     # Several steps may write the gather topic, and its reader does not go by time.
     writes = {written.topic.name: written for written in sub_topology.writes}.values()
+    steps = steps_from(*(source.node for source in sub_topology.sources))
     return Plan(
         task=task_id,
         reads=reads,
@@ -70,6 +71,7 @@ def plan_progress(
         partition_counts=counts,
         follows_marks=follows_marks,
         needs_time=any(is_awaited(source.node) for source in sub_topology.sources),
+        waits_for_time=any(map(waits_for_stream_time, steps)),
         streams=[
             source.topic.name
             for source in sub_topology.sources
@@ -92,14 +94,15 @@ def plan_progress(
         ),
         idle_close=_idle_close(topology, sub_topology),
         timing=timing,
-        reach_ms=_reach_ms(sub_topology),
+        reach_ms=_reach_ms(steps),
         has_join_time=any(outlasts_silence(node) for node in sub_topology.stores),
     )
 
 
-def _reach_ms(sub_topology: SubTopology) -> int:
+def _reach_ms(steps: Collection[Node]) -> int:
     """See `Plan.reach_ms`. A step's time trails those before it, so the waits add up."""
-    steps = steps_from(*(source.node for source in sub_topology.sources))
+    if any(step.time.is_per_key for step in steps):
+        return EVERYTHING
     return sum(
         step.window.wait_ms if step.window else step.time.own_delay_ms or 0 for step in steps
     )

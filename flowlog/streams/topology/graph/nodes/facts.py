@@ -21,6 +21,8 @@ class TimeFacts(NamedTuple):
 
     has_windows: bool = False
     """Whether the step folds or joins in windows, which close as its time advances."""
+    is_per_key: bool = False
+    """Each key has a time of its own, by which its windows close and expire."""
     has_timers: bool = False
     """A function sets timers that fire by stream time."""
     holds_rows: bool = False
