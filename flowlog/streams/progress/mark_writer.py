@@ -64,7 +64,9 @@ class MarkWriter:
         time: StreamTime | None,
         inputs: AllInputs,
         output: MarkOutput,
+        time_of_topic: Callable[[str], int | None],
     ) -> None:
+        """`time_of_topic`: the `StepTime` before a topic, if a step gives its records earlier times."""
         self.now_s = 0.0
         """As of the commit that is being written."""
         self.sent: dict[str, SentTime] = {}
@@ -86,7 +88,7 @@ class MarkWriter:
         self.understated: set[str] = set()
         """The topics whose last mark was a joint one that said less than the task could."""
         self._plan, self._upstream, self._time = plan, upstream, time
-        self._output = output
+        self._output, self._time_of_topic = output, time_of_topic
         self._inputs = {
             topic: progress for topic, progress in inputs.items() if topic not in plan.reads
         }
@@ -206,8 +208,11 @@ class MarkWriter:
             time_ms = sent_ms - written.delay_ms
         else:
             time_ms = stream_time_ms - written.delay_ms
-        time_ms = processed_ms = max(-1, time_ms)
         state = self._state(written, stream_time_ms)
+        if (step_time_ms := self._time_of_topic(topic)) is not None:
+            stream_time_ms = min(stream_time_ms, step_time_ms)
+            time_ms = min(time_ms, step_time_ms - written.delay_ms)
+        time_ms = processed_ms = max(-1, time_ms)
         if hold and not (state == FILTERING and self._was_quiet(topic, hold.since_s)):
             state = BUSY  # A slow call is no silence.
         if state == IDLE and written.is_awaited and self._holds_results(written, is_holding):

@@ -47,6 +47,8 @@ class Steps(Protocol):
 
     def set_join_time(self, time_ms: int | None) -> None: ...
 
+    def time_of_topic(self, topic: str) -> int | None: ...
+
 
 @dataclass(frozen=True, slots=True)
 class Due:
@@ -115,7 +117,9 @@ class TaskProgress:
             hold = saved.join_hold and JoinHold(*saved.join_hold)
             self._join_time = JoinTime(self.time, hold, plan.timing.join_wait_s)
             self._set_join_time(saved)
-        self.marks = MarkWriter(plan, saved, upstream, self.time, self.inputs, output)
+        self.marks = MarkWriter(
+            plan, saved, upstream, self.time, self.inputs, output, steps.time_of_topic
+        )
         self.idleness = Idleness(plan.idle_close, self.inputs, upstream)
         self.hindrances = Hindrances(plan, buffers, upstream, self.time)
         self.needs_commit = False

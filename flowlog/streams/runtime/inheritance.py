@@ -33,6 +33,10 @@ def inherit(
     senders = senders & {node.name for node in behind} | set(own.command_senders)
     task.committed_position = replace(own, command_senders=tuple(sorted(senders)))
 
+    parts = ((topology.topic_in(live, topic), task.partition) for topic in task.topics)
+    for position in filter(None, map(positions.get, parts)):
+        task.progress.needs_commit |= task.pipeline.step_times.take_over(position)
+
     has_own_time = any(node.time.affects_results for node in behind - topology.off)
     if not any(node.has_store for node in behind & topology.off):
         return

@@ -38,11 +38,16 @@ class Timekeeper:
 
     def follow(self) -> None:
         """Update each task's progress, once the tasks have had their turns after a poll."""
+        guard = self._links.guard
         for task in self._tasks.running.values():
-            if not task.state.is_waiting:
-                task.progress.follow()
-                if not task.shares.holds_time:
-                    task.progress.note_silence()
+            if task.state.is_waiting:
+                continue
+            task.progress.follow()
+            if task.shares.holds_time:
+                continue
+            task.progress.note_silence()
+            if task.pipeline.step_times.is_on and not guard.drain_request:
+                task.follow_step_times(is_live=guard.role.is_live)
 
     def check(self, now_s: float) -> None:
         """Do what the clock makes due: timers, idle windows and a rebuild's handover.

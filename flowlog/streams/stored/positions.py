@@ -38,6 +38,7 @@ from flowlog.streams.formats import (
     check_format,
 )
 from flowlog.streams.log_positions import LogPosition
+from flowlog.streams.progress.step_time import SavedStepTime
 from flowlog.streams.topology.identity.definition import Definition, StoreDefinition
 
 from .erasures import NO_ERASURE, ErasureProgress
@@ -161,6 +162,13 @@ class HeldTime(msgspec.Struct, frozen=True, array_like=True):
     rank: int = 0
 
 
+class Retimed(msgspec.Struct, frozen=True, array_like=True):
+    """The time behind a step that gives records earlier times, and the stores that go by it."""
+
+    state: SavedStepTime
+    stores: tuple[str, ...]
+
+
 class ResyncStep(IntEnum):
     """The phases, in order, of a *resync*, in which a task writes a table's rows to its outputs again."""
 
@@ -230,6 +238,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     sent: the highest timestamps that it has sent to repartition topics.
     channels: those that it writes to the gather topic; see `passes/gathering.py`.
     first_times: of streams that have had only one record, far in the future; see `Horizon`.
+    retimed: by step; see `StepTimes`.
     stores: the names of its tables.
     definition: the id of the app's `Definition`; "" if it has none. A commit of b95a1ce7 has its task's
         part of the definition instead.
@@ -291,6 +300,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     delays_ms: dict[str, int] = msgspec.field(default_factory=dict, name="dl")
     join_hold: tuple[int, int] | None = msgspec.field(default=None, name="jh")
     first_times: dict[str, int] = msgspec.field(default_factory=dict, name="ft")
+    retimed: dict[str, Retimed] = msgspec.field(default_factory=dict, name="rt")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     definition: str | Definition = msgspec.field(default="", name="df")
     own_inputs: tuple[str, ...] = msgspec.field(default=(), name="o")
@@ -344,6 +354,11 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     def newest_readable(self) -> int:
         """The highest format that its worker is known to read."""
         return self.reads or (LAYOUT_FORMAT if self.layouts else FORMAT)
+
+    def time_of(self, store: str) -> int:
+        """The stream time of a store's step, before the delay of earlier steps."""
+        times = (time.state.time_ms for time in self.retimed.values() if store in time.stores)
+        return min([self.stream_time_ms, *times])
 
     def calls_of(self, topics: Collection[str]) -> dict[str, OpenCalls]:
         """The `calls` that belong to the task which reads these topics now."""

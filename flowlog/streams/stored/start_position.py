@@ -75,6 +75,9 @@ def start_position(
             for position in oldest_first
             for name, is_complete in position.histories.items()
         },
+        retimed={
+            step: time for position in oldest_first for step, time in position.retimed.items()
+        },
         channels=tuple({name: None for position in oldest_first for name in position.channels}),
         sent={
             topic: sent_ms for position in oldest_first for topic, sent_ms in position.sent.items()

@@ -568,6 +568,13 @@ class Topology:
         ]
         return tasks + [NO_TASK] * (2 - len(tasks))  # None of them may act as the only writer.
 
+    def has_one_partition(
+        self, sub_topology: SubTopology, partition_counts: Mapping[str, int]
+    ) -> bool:
+        """Whether the records of each of its tasks come from a single partition, in that order."""
+        streams = sum(source.moves_time for source in sub_topology.sources)
+        return streams <= 1 and not self.needs_marks(sub_topology, partition_counts)
+
     def needs_marks(self, sub_topology: SubTopology, partition_counts: Mapping[str, int]) -> bool:
         """Whether its stream time must follow marks, because records may arrive reordered, or filtered for an outbox."""
         for topic in (

@@ -27,8 +27,11 @@ class Live:
 
     def send(self, part, second, value=1, *, key=b"k", transaction=None):
         value = value if isinstance(value, bytes) else json.dumps(value).encode()
-        row = key, value, self._start_ms + second * 1000, None, None
+        row = key, value, self.time_ms(second), None, None
         self.run.write(part, row=row, transaction=transaction)
+
+    def time_ms(self, second):
+        return self._start_ms + second * 1000
 
     def seconds(self, *bounds):
         for second in range(*bounds):
@@ -276,3 +279,42 @@ def test_daily_timestamps_in_all_partitions_get_no_warning(start, caplog):
         live.send(SECOND, 0)
     assert not caplog.messages
     assert not list(check_time(reading(tasks=Reporter().report(live.run.session).tasks)))
+
+
+def parsing_after(how):
+    """Each value is the time at which it happened, or "" for a line that is dropped."""
+    app = fl.App("app", wait="10s")
+    lines = app.topic("in", value=int | str)
+    if how == "by":
+        lines = lines.by(lambda _: "all", name="keyed", key=str)
+    elif how == "merge":
+        lines = lines.merge(app.topic("other", value=int | str))
+
+    @app.stream(lines)
+    def parse(time_ms: int | str) -> int | None:
+        return fl.rec(1, timestamp=time_ms) if time_ms else None
+
+    parse.count(name="seen", window=fl.tumbling("1s"), emit="close").to("out")
+    return app
+
+
+@pytest.mark.parametrize(("how", "behind"), [("by", SECOND), ("merge", OTHER)])
+def test_a_step_that_sets_times_waits_for_the_partition_whose_lines_are_older(start, how, behind):
+    live = Live(start_all(start, parsing_after(how)))
+    for second in live.seconds(70):
+        live.send(FIRST, second, live.time_ms(second - 1))
+        live.send(behind, second, live.time_ms(second - 31))
+    assert results(live.run)[:40] == [1] * 30 + [2] * 10
+
+
+def test_the_backlog_of_a_shipper_that_was_away_counts_although_its_first_line_is_dropped(start):
+    live = Live(start_all(start, parsing_after("nothing")))
+    for second in live.seconds(100):
+        if second < 5:
+            live.send(FIRST, second, live.time_ms(second - 1))
+        elif second == 60 or second > 61:
+            live.send(FIRST, second, "")
+        elif second == 61:
+            for missed in range(5, 10):
+                live.send(FIRST, second, live.time_ms(missed - 1))
+    assert results(live.run) == [1] * 10

@@ -133,7 +133,7 @@ def _has_expired_rows(admin: Admin, topic: str, node: StoreNode, earlier: Invent
     if window is None or any(offsets.start for offsets in held):
         return bool(held)
     times = (
-        position.stream_time_ms
+        position.time_of(node.name)
         for position in last_positions(earlier.positions, node.name).values()
     )
     limit_ms = max(times, default=-1) - window.retention_ms
@@ -179,7 +179,9 @@ def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> Earl
         layout,
         is_comparable=is_same and not has_other_windows and closes == node.emits_on_close,
         has_other_windows=has_other_windows,
-        closed_at_ms={number: position.stream_time_ms for number, position in positions.items()},
+        closed_at_ms={
+            number: position.time_of(node.name) for number, position in positions.items()
+        },
     )
 
 

@@ -27,7 +27,7 @@ from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.stored.dead_letters import Letter
-from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
+from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, Retimed, TaskPosition
 from flowlog.streams.topology.analysis.history import history_inputs
 from flowlog.streams.topology.graph.names import changelog_topic
 from flowlog.streams.topology.graph.nodes import DeciderNode, Node
@@ -59,6 +59,8 @@ class Backfills(Share):
         self._has_histories = bool(history_inputs(around.topology, task.sub_topology))
         self._sources = {source.topic.name: source for source in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
+        self._retimed = _stores_in(last.retimed)
+        """The stores whose records get earlier times from a step."""
         self.sinks = self._sinks(last)
         """See `TaskPosition.sinks`."""
         new = list(self._new(last))
@@ -132,6 +134,7 @@ class Backfills(Share):
                 self.pending[0] = replace(self.pending[0], time_ms=pipeline.stream_time_ms)
         finally:
             pipeline.stream_time_ms = time_ms
+        self._retimed = _stores_in(pipeline.step_times.save())
         task.shares.refresh()
         pipeline.process_stages()
 
@@ -154,9 +157,12 @@ class Backfills(Share):
         return {name for backfill in covering for name in backfill.targets}
 
     def held_times(self) -> dict[Node, int]:
-        """The new steps that depend on time, with the time that their backfill has reached."""
+        """The new steps that depend on time, with the time that their backfill has reached.
+
+        That is the time of the input. A step whose records get earlier times waits for the end.
+        """
         return {
-            node: backfill.time_ms
+            node: -1 if node.name in self._retimed else backfill.time_ms
             for backfill in self.pending
             if backfill.partition >= 0 or not self._sources[backfill.topic].is_repartition
             if not self._is_inherited(backfill)
@@ -330,6 +336,10 @@ class Backfills(Share):
                 pipeline.writer.failures.handle(error, node, message)
             else:
                 yield key, event, time_ms, plain, time_ms, plain.headers()
+
+
+def _stores_in(retimed: Mapping[str, Retimed]) -> set[str]:
+    return {store for time in retimed.values() for store in time.stores}
 
 
 def _follows(node: Node, names: set[str]) -> bool:

@@ -116,6 +116,7 @@ class _OwnShare(BacklogShare):
         task.shares.refresh()
         if is_kept:
             task.progress.advance_to(self._earlier_ms)
+            task.pipeline.follow_step_times(0, is_silent=True)
         task.pipeline.process_stages()
 
 

@@ -53,6 +53,8 @@ class RestoreJob:
     task_id: TaskId
     stream_time_ms: int
     stores: list[StoreToRestore]
+    times_ms: dict[str, int] = field(default_factory=dict)
+    """By store, its own time, which may be behind the task's."""
     restored_count: int = 0
     remaining_count: int = 0
     start_offsets: dict[Partition, int] = field(default_factory=dict)
@@ -245,7 +247,7 @@ class _Running:
 
     def __init__(self, job: RestoreJob, store: StoreToRestore) -> None:
         self.job, self.part = job, store.changelog
-        self.follower = Follower(store, job.stream_time_ms)
+        self.follower = Follower(store, job.times_ms.get(store.node.name, job.stream_time_ms))
         self.reads_store = store.node.layout.log_form is not None
         self._may_load = True
 

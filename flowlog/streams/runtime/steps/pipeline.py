@@ -42,7 +42,7 @@ from flowlog.streams.runtime.results.unreported import Unreported
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.positions import OpenCalls
+from flowlog.streams.stored.positions import OpenCalls, Retimed
 from flowlog.streams.topology.analysis.delays import outlasts_silence
 from flowlog.streams.topology.code.batch_plan import plan_batches
 from flowlog.streams.topology.graph.nodes import GlobalTableNode, MapNode, Node, OperatorNode
@@ -57,6 +57,7 @@ from .lifecycle import Lifecycle
 from .old_records import OldRecords, take_eras
 from .stages import OperatorStage, TaskStage, delayed_ms
 from .state_calls import StateCallStage
+from .step_times import StepTimes
 from .step_writer import StepWriter
 from .store_writer import InputsRead, StoreWriter
 from .surroundings import Surroundings
@@ -125,8 +126,9 @@ class Pipeline:
         owner: Owner,
         stream_time_ms: int,
         open_calls: Mapping[str, OpenCalls],
+        retimed: Mapping[str, Retimed],
     ) -> None:
-        """`open_calls`: by step, the waiting records that the last commit has stored."""
+        """`open_calls` and `retimed` are by step, as the last commit has stored them."""
         topology = around.topology
         self._around = around
         self.owner = owner
@@ -160,6 +162,14 @@ class Pipeline:
         self.pool = around.pool
         self.calls = TaskCalls(topology, sub_topology, around.pool, open_calls)
         """Its async steps. Their waiting records hold back the time of the steps behind them."""
+        self.step_times = StepTimes(
+            sub_topology,
+            stores,
+            retimed,
+            has_one_partition=topology.has_one_partition(sub_topology, around.partition_counts),
+            stage_of=self.stage_of,
+        )
+        """The times that its steps give records. They hold back the time of the steps behind them too."""
         self.old_records = OldRecords(around.erased, topology, sub_topology)
         """The filter for records from before the erasure of their key."""
         self._causes = CauseWriter(sub_topology)
@@ -321,10 +331,28 @@ class Pipeline:
 
     def time_of(self, node: Node) -> int:
         """The stream time that a step sees."""
-        time_ms = max(
-            self.calls.time_of(node, self.stream_time_ms), self._holds.end_times.get(node, -1)
-        )
+        time_ms = max(self._reached_ms(node), self._holds.end_times.get(node, -1))
         return min(time_ms, self._holds.held_times.get(node, time_ms))
+
+    def _reached_ms(self, node: Node) -> int:
+        """The time that a step's input has reached, behind the calls and the times of earlier steps."""
+        return self.step_times.time_of(node, self.calls.time_of(node, self.stream_time_ms))
+
+    def time_of_topic(self, topic: str) -> int | None:
+        """See `StepTimes.time_of_topic`."""
+        return self.step_times.time_of_topic(topic)
+
+    def follow_step_times(self, wait_ms: int, *, is_silent: bool) -> bool:
+        """Move the times behind its steps as far as the input allows; return whether one has moved."""
+        has_moved = False
+        held_ms = partial(self.calls.time_of, stream_time_ms=self.stream_time_ms)
+        for time, input_ms in self.step_times.with_inputs(held_ms):
+            before_ms = time.time_ms
+            time.follow(input_ms, wait_ms)
+            if is_silent and not self.calls.has_records:
+                time.catch_up(input_ms)
+            has_moved |= time.time_ms > before_ms
+        return has_moved
 
     def run(self, topic: str, messages: Sequence[Any]) -> None:
         """Process messages of a topic. The steps in `calls.held` wait for `process_stages`."""
@@ -356,14 +384,23 @@ class Pipeline:
         self._process(self._in_order)
 
     def _process(self, stages: Sequence[TaskStage]) -> None:
-        calls = self.calls if self.calls.stages else None
+        times = self.step_times
         for stage in stages:
-            if calls is None:
+            if not (self.calls.stages or times.is_on or times.unused):
                 stage.process(self.stream_time_ms)
                 continue
-            stage.process(calls.time_of(stage.node, self.stream_time_ms))
+            self._give_turn(stage)
             if stage.node in self.lifecycle.waiting_steps:
                 return
+
+    def _give_turn(self, stage: TaskStage) -> int:
+        """Let a stage process its rows at the time that its input has reached; return that time."""
+        self.step_times.note_rows(stage)
+        time_ms = self._reached_ms(stage.node)
+        if isinstance(stage, OperatorStage) and self.step_times.is_behind(stage.node):
+            stage.limit_rows_to(time_ms)  # Those of other branches have the task's time.
+        stage.process(time_ms)
+        return time_ms
 
     @property
     def may_run(self) -> bool:
@@ -457,8 +494,7 @@ class Pipeline:
 
     def _prepare_flush(self, stage: TaskStage) -> bool:
         """Give a stage its last turn before a commit. Returns False if it waits for async calls."""
-        time_ms = self.calls.time_of(stage.node, self.stream_time_ms)
-        stage.process(time_ms)
+        time_ms = self._give_turn(stage)
         if isinstance(stage, OperatorStage):
             stage.catch_up(time_ms)
         if queue := self.calls.queues.get(stage.node):
@@ -476,11 +512,7 @@ class Pipeline:
             if stage.node.has_store:
                 self._write_store(stage, inputs, commit_number)
             if self.may_run:
-                stage.written(
-                    self.calls.time_of(stage.node, self.stream_time_ms),
-                    self._around.memory,
-                    self._shrink,
-                )
+                stage.written(self._reached_ms(stage.node), self._around.memory, self._shrink)
         self.is_expiring = any(stage.needs_commit for stage in self.operator_stages)
         self.old_records.deleting.clear()
         self._around.counters.commit(self.id, self.tally)
@@ -495,7 +527,7 @@ class Pipeline:
         end_ms = None
         if stage.end_ms is not None:  # The end of the input does not move the time of retention.
             end_ms = time_ms
-            time_ms = stage.expiry_ms(self.stream_time_ms)
+            time_ms = stage.expiry_ms(self.step_times.time_of(stage.node, self.stream_time_ms))
         self.store_writer.write(
             stage.node.name, inputs, commit_number, stream_time_ms=time_ms, end_ms=end_ms
         )
@@ -593,6 +625,8 @@ class Pipeline:
                 arguments[parameter] = self._around.global_rows.reader_of(table)
             else:
                 arguments[parameter] = table.lookup(self._operators.context_of(table))
+        for parameter, step in bound.retimers.items():
+            arguments[parameter] = self.step_times.by_step[step.name]
         for parameter, step in bound.counts.items():
             arguments[parameter] = self.tally.steps[step.name]
         for parameter, (step, serde) in bound.contexts.items():

@@ -159,6 +159,13 @@ class OperatorStage:
         for rows in self.inputs:
             rows.clear()
 
+    def limit_rows_to(self, time_ms: int) -> None:
+        """Let no buffered row be judged by a later stream time than this."""
+        for rows in self.inputs:
+            if rows and max(map(itemgetter(4), rows)) > time_ms:
+                # The type of the time may say that the row is too far ahead.
+                rows[:] = [(*row[:4], type(row[4])(min(row[4], time_ms)), *row[5:]) for row in rows]
+
     def _feed(self, rows: list[Any], side: int) -> None:
         operator = self.operator
         given: Iterable[Row] = rows

@@ -57,6 +57,8 @@ from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
 ALL: Final = 2**31
+BUILDING_WAITS: Final = 10
+"""How much longer the periods of a `StepTime` are in a version that is being built."""
 
 
 class Task:
@@ -103,6 +105,7 @@ class Task:
             owner=self,
             stream_time_ms=position.stream_time_ms,
             open_calls=position.calls_of(topics),
+            retimed=position.retimed,
         )
         self.outputs = self.pipeline.outputs
         self.calls = self.pipeline.calls
@@ -116,6 +119,7 @@ class Task:
         self.record_count = 0
         self._topology = topology
         self._topic_ids = around.topic_ids
+        self._wait_ms = round(around.timing.wait_s * 1000)
         plan = plan_progress(topology, self.id, topics, around.partition_counts, around.timing)
         upstream = Upstream(plan, position, around.commits)
         self.inputs = open_inputs(
@@ -269,8 +273,24 @@ class Task:
             if step.node.name in tables and not self.shares.held_times:
                 time_ms = self.pipeline.held_until_ms(step.node)
                 if time_ms is not None and self.times.may_close(step.node, time_ms):
-                    self.progress.advance_step_to(step.node, time_ms + (step.delay_ms or 0))
+                    self._close_at(step.node, time_ms + (step.delay_ms or 0))
         self.pipeline.process_stages()
+
+    def _close_at(self, node: Node, time_ms: int) -> None:
+        self.progress.advance_step_to(node, time_ms)
+        if self.pipeline.step_times.is_behind(node):
+            self.pipeline.step_times.advance_to(node, time_ms)
+            self.progress.hindrances.forced_ms = time_ms
+            self.progress.needs_commit = True
+
+    def follow_step_times(self, *, is_live: bool) -> None:
+        """Move the times behind the steps that give records earlier times.
+
+        A version that is being built must not get ahead of the live one, whose times it takes over.
+        """
+        wait_ms = self._wait_ms if is_live else (self._wait_ms + 1) * BUILDING_WAITS
+        is_silent = is_live and self.progress.marks.is_idle
+        self.progress.needs_commit |= self.pipeline.follow_step_times(wait_ms, is_silent=is_silent)
 
     # Commit
 
@@ -371,6 +391,7 @@ class Task:
             placement=self._topology.placement.number,
             loading=self.inputs.loading,
             first_times=self.times.first_times(),
+            retimed=self.pipeline.step_times.save(),
             owner=owner,
             producer=producer,
             member=member,

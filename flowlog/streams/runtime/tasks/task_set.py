@@ -343,6 +343,8 @@ class TaskSet:
             for node in sub_topology.stores
         ]
         job = RestoreJob(task_id, stream_time_ms, to_restore)
+        if position is not None:
+            job.times_ms = {name: position.time_of(name) for name in stores}
         self._restoring[task_id] = _Restoring(job, start)
         return job
 

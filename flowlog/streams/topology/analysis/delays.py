@@ -123,6 +123,20 @@ def backdated_ms(node: Node, pick: Callable[[list[int]], int]) -> int:
     return node.time.backdates_ms + pick(before_ms or [0])
 
 
+def may_backdate(node: Node) -> bool:
+    """Whether a function of the user's may give its results earlier times, which later steps go by."""
+    return is_awaited(node) and node.in_view is None and node.events is None
+
+
+def awaited_backdating_ms(node: Node) -> int:
+    """How much earlier a step may date its results, because later steps wait for the windows before it.
+
+    So a closed window may get the time of its start.
+    """
+    own_ms = node.time.own_delay_ms if node.time.has_windows else 0
+    return (own_ms or 0) + min(map(awaited_backdating_ms, node.parents), default=0)
+
+
 def _comes_in_batches(node: Node, repartitions: Container[Node]) -> bool:
     parents = _parents(node, repartitions)
     return node.buffers or any(_comes_in_batches(parent, repartitions) for parent in parents)

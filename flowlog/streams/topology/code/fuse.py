@@ -34,7 +34,12 @@ from flowlog.streams.serdes.shapes import without_padding
 from flowlog.streams.serdes.stand_ins import partial_decoder
 from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.serdes.windowed import START_BYTES
-from flowlog.streams.topology.analysis.delays import gets_ahead, is_guarded, output_delay_ms
+from flowlog.streams.topology.analysis.delays import (
+    gets_ahead,
+    is_guarded,
+    may_backdate,
+    output_delay_ms,
+)
 from flowlog.streams.topology.analysis.deletes import (
     cut_off_from_deletes,
     is_delete,
@@ -517,17 +522,20 @@ class Fuser(TimeWriter):
 
     def _after_function(self, node: Node, cursor: Cursor) -> None:
         """Emit what a function returned: a value, `fl.rec`, a tombstone, or None for nothing."""
-        depth = self._indent
+        depth, late_at = self._indent, self._late_at
         cursor = replace(cursor, raw=None, serde=node.value_serde, may_delete=True)
         if node.reuses_results:
             cursor = replace(cursor, is_shared=True)
         if node.children:
             self._open(f"if {cursor.value} is not None:")
-            cursor = self._unpack_rec(node, cursor)
+            step_time = self._step_time(node) if may_backdate(node) else ""
+            before, cursor = cursor, self._unpack_rec(node, cursor, step_time)
+            if step_time:
+                self._late_at = self._time_behind(step_time, before, cursor, late_at)
         self._children(node, cursor)
-        self._indent = depth
+        self._indent, self._late_at = depth, late_at
 
-    def _unpack_rec(self, node: Node, cursor: Cursor) -> Cursor:
+    def _unpack_rec(self, node: Node, cursor: Cursor, step_time: str) -> Cursor:
         key, time, headers = (self._name_for(part) for part in ("key", "time", "headers"))
         value = cursor.value
         self._open(f"if type({value}) is Rec:")
@@ -546,7 +554,7 @@ class Fuser(TimeWriter):
         key_serde = node.key_serde or cursor.key_serde
         result = replace(cursor, key=key, time=time, headers=headers, key_serde=key_serde)
         if is_guarded(node):
-            result = self._check_rec_time(node, cursor, result)
+            result = self._check_rec_time(node, cursor, result, step_time, self._late_at)
         self._close()
         self._open("else:")
         self._line(f"{key}, {time}, {headers} = {cursor.key}, {cursor.time}, {cursor.headers}")

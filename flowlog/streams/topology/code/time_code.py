@@ -13,6 +13,7 @@ from typing import Any
 
 from flowlog.streams.progress.marks import AHEAD_HEADER
 from flowlog.streams.topology.analysis.delays import (
+    awaited_backdating_ms,
     gets_ahead,
     is_guarded,
     late_topics,
@@ -67,15 +68,29 @@ class TimeWriter(CodeWriter):
             return f"{cursor.value}.{field}"
         return f"{self._constant('timestamp_of', reader)}({cursor.value})"
 
-    def _check_rec_time(self, node: Node, before: Cursor, cursor: Cursor) -> Cursor:
-        """Check a time that a function has set."""
+    def _check_rec_time(
+        self, node: Node, before: Cursor, cursor: Cursor, step_time: str, late_at: str
+    ) -> Cursor:
+        """Check a time that a function has set. An earlier one switches its `step_time` on, if it has one."""
         is_ahead, check = self._name_for("is_ahead"), self._ahead_check(node.name)
         self._line(f"{is_ahead} = {before.is_ahead or False}")
         self._open(f"if {cursor.time} != {before.time}:")
         self._check_unit(node, cursor)
         self._move(f"{check}.latest_ms", cursor, node.name, is_ahead=is_ahead)
+        if step_time:
+            is_earlier = f"0 <= {cursor.time} < {before.time} - {awaited_backdating_ms(node)}"
+            begin = f"{step_time}.begin({before.time}, {late_at})"
+            self._line(f"if not {step_time}.is_on and {is_earlier} and not {is_ahead}: {begin}")
         self._close()
         return replace(cursor, is_ahead=is_ahead)
+
+    def _time_behind(self, step_time: str, before: Cursor, cursor: Cursor, late_at: str) -> str:
+        """The variable with the time that decides whether a step's result is late; see `StepTime`."""
+        own = self._name_for("late_at")
+        is_on = f"{step_time}.is_on" + (f" and not {cursor.is_ahead}" if cursor.is_ahead else "")
+        note = f"{step_time}.note({cursor.time}, {before.time}, {late_at})"
+        self._line(f"{own} = {note} if {is_on} else {late_at}")
+        return own
 
     def _check_unit(self, node: Node, cursor: Cursor) -> None:
         unit = self._unit_check(node)

@@ -84,6 +84,7 @@ class CodeWriter:
         self._contexts: dict[str, tuple[Node, Serde[Any]]] = {}
         self._aheads: dict[str, str | None] = {}
         self._units: dict[str, Node] = {}
+        self._retimers: dict[str, Node] = {}
         self._counts: dict[str, Node] = {}
         self._outcomes: dict[str, str] = {}
         """By the local variable that counts, the expression that it is added to."""
@@ -162,6 +163,11 @@ class CodeWriter:
         self._units[name] = node
         return name
 
+    def _step_time(self, node: Node) -> str:
+        name = self._name_for("step_time")
+        self._retimers[name] = node
+        return name
+
     def _clock_of(self, topic: Topic[Any, Any]) -> str:
         """The variable with the greatest timestamp that was sent to a topic."""
         for clock, known in self._clocks.items():
@@ -227,6 +233,7 @@ class CodeWriter:
             *self._contexts,
             *self._aheads,
             *self._units,
+            *self._retimers,
             *self._counts,
         )
         head = f"def make({', '.join(parameters)}):"
@@ -248,6 +255,7 @@ class CodeWriter:
             contexts=self._contexts,
             aheads=self._aheads,
             units=self._units,
+            retimers=self._retimers,
             counts=self._counts,
             step_lines=step_lines,
             input_lines=(None, *self._inputs, None),

@@ -78,7 +78,7 @@ class PendingResults:
         for row in rows:
             session = decode(row.key)
             position = positions.get((topic, row.partition))
-            now_ms = position.stream_time_ms - (stage.delay_ms or 0) if position else -1
+            now_ms = position.time_of(stage.node.name) - (stage.delay_ms or 0) if position else -1
             if (session.end or 0) + window.wait_ms >= now_ms:
                 surplus[session.key, session.start] += 1 if row.new is None else -1
         return (+surplus).total(), (-surplus).total()
