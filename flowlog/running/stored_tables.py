@@ -50,6 +50,7 @@ from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import Stage, SubTopology, TaskId, Topology
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.windows import kinds
+from flowlog.streams.windows.key_times import KEY_ROWS
 from flowlog.web.server import WebServer
 
 from .data_folder import DataFolder, OpenFolder
@@ -248,8 +249,11 @@ class _ShownStore:
 
     def __init__(self, snapshot: Any) -> None:
         self.position, self.scan_index = snapshot.position, snapshot.scan_index
+        self._get_stored: Callable[[bytes], bytes | None] = snapshot.get
 
     def get(self, key: bytes) -> bytes | None:
+        if key.startswith(KEY_ROWS):  # Whether a window is closed may go by the time of its key.
+            return self._get_stored(key)
         return next((value for _, value in self.scan(key, key + b"\0")), None)
 
     def scan(self, begin: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:

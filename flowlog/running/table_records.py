@@ -81,7 +81,7 @@ class TableRecord(msgspec.Struct, frozen=True):
     prefix: bytes
     window_bytes: int
     window_kind: str
-    window: dict[str, int]
+    window: dict[str, Any]
     indexes: list[IndexRecord]
     has_shown_rows: bool
 
@@ -194,9 +194,10 @@ def _record_of(node: StoreNode, stores: list[str]) -> TableRecord:
     )
 
 
-def _numbers_of(window: WindowKind | None) -> dict[str, int]:
+def _numbers_of(window: WindowKind | None) -> dict[str, Any]:
     names = getattr(window, "__dataclass_fields__", ())
-    return {name: getattr(window, name) for name in names if name.endswith("_ms")}
+    numbers = {name: getattr(window, name) for name in names if name.endswith("_ms")}
+    return numbers | ({"time_per_key": True} if window and window.time_per_key else {})
 
 
 def _is_text(serde: Serde[Any]) -> bool:
@@ -263,11 +264,12 @@ class _ShownRows:
         store.write_index([(SHOWN, msgspec.msgpack.encode(mark))])
 
     def _changed_rows(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, Row | None]]:
-        node = self._node
+        node, store = self._node, self._store
         for key in keys:
             if key < WINDOWS_END if node.window else key.startswith(node.stored_key(b"")):
-                stored = self._store.get(key)
-                yield key, None if stored is None else stored_row(node, key, stored, -1, place=key)
+                stored = store.get(key)
+                row = stored and stored_row(node, key, stored, -1, store=store, place=key)
+                yield key, row or None
 
     def _write_rows(
         self, rows: Iterator[tuple[bytes, Row | None]], ends: dict[int, int]

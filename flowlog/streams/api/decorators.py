@@ -648,6 +648,11 @@ def _fold_node(
         )
     if options.window is not None:
         kind = WindowedFoldNode
+        if options.window.time_per_key and options.emit.when is When.TIME:
+            raise ConfigError(
+                f"{name}: fl.every() counts in stream time, which windows with time_per_key=True do not have",
+                hint='use emit="update", which emits a window at most once for each commit',
+            )
     elif options.ttl is not None:
         kind = ExpiringFoldNode
     node = kind(

@@ -60,6 +60,10 @@ class Operator:
         """Whether it may store rows of `BLOCK_FORMAT`. The task sets it."""
         self.releases_updates = False
         """Whether all that `emit=fl.every(...)` holds back is due at once. The task sets it."""
+        self.is_held = False
+        """Whether a job holds its time back, because earlier records are still to come. The task sets it."""
+        self.has_ended = False
+        """Whether its input has ended. The task sets it."""
         self.join_time_ms: int | None = None
         """The step's `JoinTime`, while that may be behind its stream time. The task sets it."""
         self.fired_ms = -1

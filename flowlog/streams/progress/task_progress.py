@@ -129,6 +129,8 @@ class TaskProgress:
         """The topics whose history has not passed, so that none of their records is late."""
         self.is_held = False
         """Whether its time stands still, because a job holds it."""
+        self.awaits_earlier_input = False
+        """Whether a step waits until all input that was written before some of its records is processed."""
         self.defers_marks = False
         self.committed_s = inf
         """The results of its last commit were in their topics by this time."""
@@ -137,7 +139,7 @@ class TaskProgress:
         self._written = [commits[written.name] for written in plan.writes]
         self.follows_wall_clock = steps.has_wall_timers or bool(plan.idle_close.waits_ms)
         self._has_loop = any(read.is_in_loop for read in plan.reads.values())
-        self._taken_s = -inf
+        self.taken_s = -inf
         """All input that it has processed was written by this time."""
         self._first_taken: Any = None
         """Its first message since the last commit."""
@@ -299,7 +301,7 @@ class TaskProgress:
     @property
     def expects_loop_records(self) -> bool:
         """Whether results of the input that it has taken may still be on their way back to it."""
-        return self._has_loop and self.processed_s < self._taken_s + self._plan.timing.arrival_s
+        return self._has_loop and self.processed_s < self.taken_s + self._plan.timing.arrival_s
 
     @property
     def is_waiting(self) -> bool:
@@ -317,7 +319,8 @@ class TaskProgress:
     def is_unsettled_by_commit(self) -> bool:
         """Whether it waits for something that another task's commit may have changed."""
         is_settling = self.time is not None and self.time.is_settling
-        return is_settling or self._was_expecting or self.is_waiting or self._buffers.is_loading
+        is_expecting = self._was_expecting or self.awaits_earlier_input
+        return is_settling or is_expecting or self.is_waiting or self._buffers.is_loading
 
     def writers_ahead(self) -> set[TaskName]:
         """The writers of its crowded topics that can wait for slower ones."""
@@ -499,14 +502,14 @@ class TaskProgress:
         passed = writers.passed
         writers.note(mark)
         if writers.passed != passed:
-            self.hindrances.note_passed(topic, passed, writers.passed, self._taken_s)
+            self.hindrances.note_passed(topic, passed, writers.passed, self.taken_s)
         return now_ms if self.time is None else max(now_ms, self.time.follow_marks())
 
     def begin_batch(self, topic: str, messages: Sequence[Any]) -> None:
         """Prepare for messages that have been taken from an input."""
         if self._first_taken is None:
             self._first_taken = messages[0]
-        if (written_s := self._buffers.written_s) > self._taken_s:
+        if (written_s := self._buffers.written_s) > self.taken_s:
             self._note_taken(written_s)
         if watch := self._watches.get(topic):
             watch.begin_batch(messages)
@@ -516,7 +519,7 @@ class TaskProgress:
             self.time.begin_batch(topic, written_s)
 
     def _note_taken(self, written_s: float) -> None:
-        self._taken_s, self._was_expecting = written_s, self._has_loop
+        self.taken_s, self._was_expecting = written_s, self._has_loop
         for commits in self._written:
             commits.taken_s = max(commits.taken_s, written_s)
 
@@ -539,7 +542,7 @@ class TaskProgress:
         self._maybe_hold_joins()
         before_ms = self._steps.stream_time_ms
         self.time.now_ms = max(self.time.now_ms, before_ms)
-        self._move_to(self.time.end_batch(self._taken_s))
+        self._move_to(self.time.end_batch(self.taken_s))
         return self._steps.stream_time_ms > before_ms
 
     def _maybe_hold_joins(self) -> None:

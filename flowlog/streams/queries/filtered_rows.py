@@ -191,7 +191,9 @@ class _FilterReader:
                     tied = prefix + next(values_in(entry[len(prefix) :]))
 
     def _row(self, store_key: bytes, stored: bytes) -> Row:
-        return stored_row(self._node, store_key, stored, self._time_ms, place=store_key)
+        return stored_row(
+            self._node, store_key, stored, self._time_ms, store=self._snapshot, place=store_key
+        )
 
 
 def _is_in(value: bytes, ranges: Sequence[ValueRange]) -> bool:

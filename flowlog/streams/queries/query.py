@@ -268,7 +268,10 @@ def _later_rows_of_keys(
     """Like `scan_rows`, for the query's sorted keys."""
     for store_key in map(node.stored_key, query.keys or ()):
         if store_key >= query.begin and (stored := snapshot.get(store_key)) is not None:
-            yield store_key, stored_row(node, store_key, stored, -1, place=store_key)
+            yield (
+                store_key,
+                stored_row(node, store_key, stored, -1, store=snapshot, place=store_key),
+            )
 
 
 def _find_indexed_rows(
@@ -283,7 +286,7 @@ def _find_indexed_rows(
     window = window_of(node)
     time_ms = -1 if window is None else store.position().closing_ms
     for entry, store_key, stored in entries.scan(begin, end, is_descending=query.is_descending):
-        row = stored_row(node, store_key, stored, time_ms, place=entry)
+        row = stored_row(node, store_key, stored, time_ms, store=store, place=entry)
         is_wanted = True
         if window is not None:
             last_ms = row.end_ms if isinstance(window, SpanWindow) else row.end_ms - 1
@@ -293,11 +296,17 @@ def _find_indexed_rows(
 
 
 def stored_row(
-    node: StoreNode, store_key: bytes, stored: bytes, time_ms: int, *, place: bytes
+    node: StoreNode,
+    store_key: bytes,
+    stored: bytes,
+    time_ms: int,
+    *,
+    store: StoreReader,
+    place: bytes,
 ) -> Row:
     """The row of a store key, given the store's stream time. `place` becomes `Row.at`."""
     if node.window is not None:
-        return _window_row(node, place, window_at(node.window, store_key, stored, time_ms))
+        return _window_row(node, place, window_at(store, node.window, store_key, stored, time_ms))
     timestamp_ms, value = node.stored_value(stored)
     return Row(place, store_key[len(node.stored_key(b"")) :], value, timestamp_ms)
 

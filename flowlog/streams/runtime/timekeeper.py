@@ -48,6 +48,8 @@ class Timekeeper:
             task.progress.note_silence()
             if task.pipeline.step_times.is_on and not guard.drain_request:
                 task.follow_step_times(is_live=guard.role.is_live)
+            if task.key_times is not None and not task.shares.holds_input:
+                task.key_times.follow()
 
     def check(self, now_s: float) -> None:
         """Do what the clock makes due: timers, idle windows and a rebuild's handover.
@@ -64,7 +66,8 @@ class Timekeeper:
                 task.progress.stop(guard.drain_request)
             if guard.drain_request and not (task.state.is_waiting or task.shares.holds_handover):
                 with self._steps.calling(task):
-                    if guard.hand_over(task):
+                    owes_windows = task.key_times is not None and task.key_times.owes_records
+                    if guard.hand_over(task) and not owes_windows:
                         task.progress.finish(guard.drain_request, now_s)
 
     def _check(self, task: Task, now_s: float) -> None:
@@ -83,6 +86,8 @@ class Timekeeper:
             task.wall_timers.follow_version(is_held=is_held, last_ticks=role.last_ticks)
         if due.timer_lag_s is not None:
             task.wall_timers.advance(lag_s=due.timer_lag_s)
+        if task.key_times is not None and may_idle:
+            task.key_times.close_idle(now_s, due.idle_tables)
         if due.idle_tables:
             with self._steps.calling(task):
                 task.close_idle_windows(due.idle_tables)

@@ -19,7 +19,12 @@ _LONGEST: Final = {"day": "27h", "week": "7d3h", "month": "31d3h", "year": "366d
 
 
 def calendar(
-    unit: Unit, *, tz: str, grace: Duration = 0, retention: Duration | None = None
+    unit: Unit,
+    *,
+    tz: str,
+    grace: Duration = 0,
+    retention: Duration | None = None,
+    time_per_key: bool = False,
 ) -> CustomWindow:
     """Windows from one local midnight to another: `fl.calendar("month", tz="Europe/Berlin")`.
 
@@ -27,7 +32,7 @@ def calendar(
 
     Args:
         tz: the name of a time zone, or "UTC".
-        grace, retention: as for `custom_windows`.
+        grace, retention, time_per_key: as for `custom_windows`.
 
     Raises:
         ConfigError: an unknown unit or time zone, or durations that do not fit together.
@@ -36,7 +41,7 @@ def calendar(
         raise ConfigError(f"fl.calendar({unit!r})", hint='"day", "week", "month" or "year"')
     bounds = _CalendarBounds(unit, time_zone(tz))
     window = custom_windows(bounds, longest=_LONGEST[unit], grace=grace, retention=retention)
-    return replace(window, text=f"calendar({unit},{tz})")
+    return replace(window, text=f"calendar({unit},{tz})", time_per_key=time_per_key)
 
 
 def time_zone(tz: str) -> ZoneInfo:

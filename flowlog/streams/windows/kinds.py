@@ -13,7 +13,8 @@ A window takes records while
     session    end + gap + grace >= stream time
 
 and is closed from then on. Retention is how long a window can be queried, in stream time: from
-the start of a tumbling, hopping or custom window, from the end of the others.
+the start of a tumbling, hopping or custom window, from the end of the others. With `time_per_key`, the
+time of the window's key takes the place of stream time.
 """
 
 from __future__ import annotations
@@ -26,6 +27,9 @@ from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration, to_ms, to_text
 
 DAY_MS: Final = 86_400_000
+PER_KEY_TEXT: Final = "+time_per_key"
+_UNDIGESTED: Final = ("time_per_key",)
+"""`window_text` has it, so a change is refused. It is not also an edit of the code."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +43,9 @@ class TumblingWindow:
     size_ms: int
     grace_ms: int = 0
     retention_ms: int = DAY_MS
+    time_per_key: bool = False
+
+    undigested_fields = _UNDIGESTED
 
     def __post_init__(self) -> None:
         if self.size_ms <= 0:
@@ -76,7 +83,11 @@ class TumblingWindow:
 
 
 def tumbling(
-    size: Duration, *, grace: Duration = 0, retention: Duration | None = None
+    size: Duration,
+    *,
+    grace: Duration = 0,
+    retention: Duration | None = None,
+    time_per_key: bool = False,
 ) -> TumblingWindow:
     """Windows of one size, side by side.
 
@@ -84,20 +95,21 @@ def tumbling(
         size: "1m" or milliseconds.
         grace: how long after a window's end, in stream time, records are still accepted.
         retention: how long windows can be queried; a day unless size + grace is longer.
+        time_per_key: each key has its own time, for keys that run at different speeds.
 
     Raises:
         ConfigError: a duration that cannot be read, a size of 0, a retention below size + grace.
     """
     size_ms, grace_ms = to_ms(size), to_ms(grace)
     if retention is None:
-        return TumblingWindow(size_ms, grace_ms, max(DAY_MS, size_ms + grace_ms))
+        return TumblingWindow(size_ms, grace_ms, max(DAY_MS, size_ms + grace_ms), time_per_key)
     retention_ms = to_ms(retention)
     if retention_ms < size_ms + grace_ms:
         raise ConfigError(
             f"retention {retention!r} is shorter than size + grace",
             hint=f"at least {size_ms + grace_ms} ms",
         )
-    return TumblingWindow(size_ms, grace_ms, retention_ms)
+    return TumblingWindow(size_ms, grace_ms, retention_ms, time_per_key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +120,9 @@ class HoppingWindow:
     every_ms: int
     grace_ms: int = 0
     retention_ms: int = DAY_MS
+    time_per_key: bool = False
+
+    undigested_fields = _UNDIGESTED
 
     def __post_init__(self) -> None:
         if not 0 < self.every_ms <= self.size_ms:
@@ -151,6 +166,9 @@ class CustomWindow:
     size_ms: int
     grace_ms: int
     retention_ms: int
+    time_per_key: bool = False
+
+    undigested_fields = _UNDIGESTED
 
     @property
     def wait_ms(self) -> int:
@@ -208,6 +226,9 @@ class SlidingWindow:
     size_ms: int
     grace_ms: int = 0
     retention_ms: int = DAY_MS
+    time_per_key: bool = False
+
+    undigested_fields = _UNDIGESTED
 
     @property
     def wait_ms(self) -> int:
@@ -226,6 +247,9 @@ class SessionWindow:
     gap_ms: int
     grace_ms: int = 0
     retention_ms: int = DAY_MS
+    time_per_key: bool = False
+
+    undigested_fields = _UNDIGESTED
 
     def __post_init__(self) -> None:
         if self.gap_ms <= 0:
@@ -243,7 +267,12 @@ WindowKind = GridWindow | CustomWindow | SpanWindow
 
 
 def hopping(
-    size: Duration, *, every: Duration, grace: Duration = 0, retention: Duration | None = None
+    size: Duration,
+    *,
+    every: Duration,
+    grace: Duration = 0,
+    retention: Duration | None = None,
+    time_per_key: bool = False,
 ) -> HoppingWindow:
     """Windows of one size that overlap: `fl.hopping("10s", every="5s")`.
 
@@ -252,17 +281,23 @@ def hopping(
         every: from one window's start to the next one's.
         grace: how long after a window's end, in stream time, records are still accepted.
         retention: how long windows can be queried; a day unless size + grace is longer.
+        time_per_key: each key has its own time, for keys that run at different speeds.
 
     Raises:
         ConfigError: durations that cannot be read or do not fit together.
     """
     size_ms, grace_ms = to_ms(size), to_ms(grace)
     kept_ms = _retention(retention, size_ms + grace_ms, "size + grace")
-    return HoppingWindow(size_ms, to_ms(every), grace_ms, kept_ms)
+    return HoppingWindow(size_ms, to_ms(every), grace_ms, kept_ms, time_per_key)
 
 
 def custom_windows(
-    bounds: Bounds, *, longest: Duration, grace: Duration = 0, retention: Duration | None = None
+    bounds: Bounds,
+    *,
+    longest: Duration,
+    grace: Duration = 0,
+    retention: Duration | None = None,
+    time_per_key: bool = False,
 ) -> CustomWindow:
     """Windows of your own that do not overlap, such as shifts or business days.
 
@@ -273,6 +308,7 @@ def custom_windows(
         grace: how long after a window's end, in stream time, records are still accepted.
         retention: how long from their start windows can be queried; a day unless longest + grace
             is longer.
+        time_per_key: each key has its own time, for keys that run at different speeds.
 
     Raises:
         ConfigError: `bounds` is no function, or durations that cannot be read or do not fit together.
@@ -284,17 +320,22 @@ def custom_windows(
             hint='fl.custom_windows(lambda timestamp_ms: (start_ms, end_ms), longest="12h")',
         )
     kept_ms = _retention(retention, size_ms + grace_ms, "the longest window + grace")
-    return CustomWindow(bounds, f"custom({to_text(size_ms)})", size_ms, grace_ms, kept_ms)
+    text = f"custom({to_text(size_ms)})"
+    return CustomWindow(bounds, text, size_ms, grace_ms, kept_ms, time_per_key)
 
 
 def sliding(
-    size: Duration, *, grace: Duration = 0, retention: Duration | None = None
+    size: Duration,
+    *,
+    grace: Duration = 0,
+    retention: Duration | None = None,
+    time_per_key: bool = False,
 ) -> SlidingWindow:
     """Windows around the records, as Kafka Streams' SlidingWindows: `fl.sliding("10s")`.
 
     Two records of a key share a window if they are at most `size` apart. A record changes all of
     the key's windows that it falls into, and each commit writes them: for keys with many records in
-    that time, hopping windows cost far less.
+    that time, hopping windows cost far less. The other arguments are those of `tumbling`.
 
     Raises:
         ConfigError: durations that cannot be read or do not fit together.
@@ -302,21 +343,27 @@ def sliding(
     size_ms, grace_ms = to_ms(size), to_ms(grace)
     # A record can still make a window that is built from one of twice the size ago.
     kept_ms = _retention(retention, size_ms + grace_ms + 1, "size + grace")
-    return SlidingWindow(size_ms, grace_ms, kept_ms)
+    return SlidingWindow(size_ms, grace_ms, kept_ms, time_per_key)
 
 
 def session(
-    gap: Duration, *, grace: Duration = 0, retention: Duration | None = None
+    gap: Duration,
+    *,
+    grace: Duration = 0,
+    retention: Duration | None = None,
+    time_per_key: bool = False,
 ) -> SessionWindow:
     """A key's records up to a pause of more than `gap`: `fl.session("30m", grace="5m")`.
 
-    A record that bridges two sessions merges them, so a fold needs `@table.merge`.
+    A record that bridges two sessions merges them, so a fold needs `@table.merge`. The other
+    arguments are those of `tumbling`.
 
     Raises:
         ConfigError: durations that cannot be read or do not fit together.
     """
     gap_ms, grace_ms = to_ms(gap), to_ms(grace)
-    return SessionWindow(gap_ms, grace_ms, _retention(retention, gap_ms + grace_ms, "gap + grace"))
+    kept_ms = _retention(retention, gap_ms + grace_ms, "gap + grace")
+    return SessionWindow(gap_ms, grace_ms, kept_ms, time_per_key)
 
 
 def _retention(retention: Duration | None, least_ms: int, least: str) -> int:
@@ -331,10 +378,14 @@ def _retention(retention: Duration | None, least_ms: int, least: str) -> int:
 
 
 def window_text(window: WindowKind | None) -> str:
-    """Kind and size, as commits store them."""
+    """Kind and size, and whose time they go by, as commits store them."""
+    if window is None:
+        return "none"
+    return _bounds_text(window) + PER_KEY_TEXT * window.time_per_key
+
+
+def _bounds_text(window: WindowKind) -> str:
     match window:
-        case None:
-            return "none"
         case HoppingWindow():
             return f"hopping({to_text(window.size_ms)},{to_text(window.every_ms)})"
         case CustomWindow():

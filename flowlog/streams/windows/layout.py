@@ -21,6 +21,7 @@ from flowlog.streams.state.layout import (
     row_per_key,
 )
 
+from .key_times import KEY_ROWS, KEY_ROWS_END, LISTED, PARTITION_ROW, key_of_listed
 from .keys import (
     HIDDEN_BEGIN,
     HIDDEN_END,
@@ -76,13 +77,22 @@ def window_layout(window: WindowKind, state_format: str = "") -> StoreLayout:
         hidden = RowKind("hidden window", owner, retention, HIDDEN_BEGIN, HIDDEN_END)
     if isinstance(window, CustomWindow):
         others.append(RowKind("end of a window", PARTITION, retention, HIDDEN_BEGIN, HIDDEN_END))
-    if isinstance(window, HoppingWindow):
+    if window.time_per_key:
+        others += (
+            RowKind("listed window", key_of_listed, Expiry.WHEN_DUE, LISTED, PARTITION_ROW),
+            RowKind("times of the partition", PARTITION, Expiry.NEVER, PARTITION_ROW, KEY_ROWS),
+            RowKind(
+                "time of a key", KeyAfter(len(KEY_ROWS)), Expiry.WHEN_DUE, KEY_ROWS, KEY_ROWS_END
+            ),
+        )
+    elif isinstance(window, HoppingWindow):
         others += (
             RowKind("pane", KeyAfter(PREFIX_BYTES), Expiry.WHEN_DUE, NEW_ROWS, CURSOR_KEY),
             RowKind("cursor of the panes", PARTITION, Expiry.NEVER, CURSOR_KEY, HIDDEN_BEGIN),
         )
     log_form = None
-    if isinstance(window, SessionWindow) and state_format in _FAILING_FORMATS:
+    has_names = state_format in _FAILING_FORMATS and not window.time_per_key
+    if isinstance(window, SessionWindow) and has_names:
         log_form = partial(SessionLog, window.wait_ms)
         others.append(
             RowKind(

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import lru_cache, partial
 from typing import Final
 
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import StoreReader
 
+from .key_times import read_key_time
 from .keys import (
     WINDOWS_END,
     pack_start,
@@ -20,6 +22,7 @@ from .kinds import SpanWindow, WindowKind
 
 TIME_MAX_MS: Final = 2**62 - 1
 """Later than every window."""
+KEYS_CACHED: Final = 4_096
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +55,7 @@ def find_windows(
         from_key, to_key: only keys in between; `to_key` is exclusive, None: to the last.
         begin: the store key to resume from.
     """
-    time_ms = store.position().closing_ms
+    time_of = _times_in(store, window)
     if isinstance(window, SpanWindow):
         begin = max(begin, pack_start(max(0, since_ms)))
         for row_key, stored in store.scan(begin, WINDOWS_END):
@@ -60,7 +63,7 @@ def find_windows(
             is_wanted = from_key <= key and (to_key is None or key < to_key) and start_ms < until_ms
             yield (
                 row_key,
-                _read(window, key, start_ms, end_ms, stored, time_ms) if is_wanted else None,
+                _read(window, key, start_ms, end_ms, stored, time_of(key)) if is_wanted else None,
             )
         return
     begin = max(begin, pack_start(max(0, since_ms - window.size_ms + 1)))
@@ -85,18 +88,36 @@ def find_windows(
             is_wanted = since_ms < end_ms
             yield (
                 row_key,
-                _read(window, key, start_ms, end_ms, stored, time_ms) if is_wanted else None,
+                _read(window, key, start_ms, end_ms, stored, time_of(key)) if is_wanted else None,
             )
         begin = max(part_end, store_key(from_key, start_ms + 1))
 
 
-def window_at(window: WindowKind, row_key: bytes, stored: bytes, time_ms: int) -> StoredWindow:
-    """The window with this store key and value, at a stream time."""
+def _times_in(store: StoreReader, window: WindowKind) -> Callable[[bytes], int]:
+    """The function that gives the time by which a key's windows are closed."""
+    if window.time_per_key:
+        return lru_cache(KEYS_CACHED)(partial(emitted_time_ms, store))
+    time_ms = store.position().closing_ms
+    return lambda key: time_ms
+
+
+def emitted_time_ms(store: StoreReader, key: bytes) -> int:
+    """With `time_per_key`, the time up to which a key's windows are closed and emitted."""
+    time = read_key_time(store, key)
+    return TIME_MAX_MS if time is None else time.emitted_ms
+
+
+def window_at(
+    store: StoreReader, window: WindowKind, row_key: bytes, stored: bytes, time_ms: int
+) -> StoredWindow:
+    """The window with this store key and value, at the store's stream time."""
     if isinstance(window, SpanWindow):
         start_ms, end_ms, key = split_span_store_key(row_key)
     else:
         start_ms, key = split_store_key(row_key)
         end_ms = window.end_of(start_ms)
+    if window.time_per_key:
+        time_ms = emitted_time_ms(store, key)
     return _read(window, key, start_ms, end_ms, stored, time_ms)
 
 

@@ -208,7 +208,7 @@ class PaneTable(HoppingTable):
         if has_moved:
             add_row(flushed, CURSOR_KEY, self._cursor, 0)
             self._flushed_cursor = self._cursor
-        self._flushed_count = len(flushed.changes)
+        self.flushed_count = len(flushed.changes)
         for row_key in self._deleted:
             add_row(flushed, row_key, None, split_pane_key(row_key)[1])
         self._deleted.clear()
@@ -232,7 +232,7 @@ class PaneTable(HoppingTable):
             self._cached = {prefix: dict(entries) for prefix, entries in self._changed.items()}
             self._cached_count = sum(map(len, self._cached.values()))
         super().written(stream_time_ms)
-        rows_left = self.step_rows + self._flushed_count
+        rows_left = self.step_rows + self.flushed_count
         while self._passed and rows_left:
             level, start_ms, _ = split_pane_key(begin := self._passed.pop())
             rows = islice(self._store.scan(begin, pane_prefix(level, start_ms + 1)), rows_left)

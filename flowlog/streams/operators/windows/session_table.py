@@ -115,7 +115,7 @@ class SessionTable(SpanTable):
         return entries_of
 
     def _near_bounds(self, timestamp_ms: int, open_from_ms: int) -> tuple[int, int]:
-        first_end_ms = max(timestamp_ms - self._gap_ms, open_from_ms - self._needed_ms)
+        first_end_ms = max(timestamp_ms - self._gap_ms, open_from_ms - self.needed_ms)
         return first_end_ms, timestamp_ms + self._gap_ms
 
     def _place(self, key: bytes, row: Row, open_from_ms: int) -> None:
@@ -124,7 +124,7 @@ class SessionTable(SpanTable):
         near = []
         for span in self._spans.get(key, ()):
             is_near = span.start_ms - self._gap_ms <= timestamp_ms <= span.end_ms + self._gap_ms
-            if is_near and span.end_ms >= open_from_ms - self._needed_ms:
+            if is_near and span.end_ms >= open_from_ms - self.needed_ms:
                 near.append(span)
                 end_ms = max(end_ms, span.end_ms)
         if timestamp_ms < 0 or end_ms < open_from_ms:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import heapq
 from bisect import insort
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count
 from operator import attrgetter
 from typing import Any, Final
@@ -108,7 +108,7 @@ class SpanTable(WindowedFold):
             cache_entries=cache_entries,
         )
         self._wait_ms = window.wait_ms
-        self._needed_ms = needed_ms
+        self.needed_ms = needed_ms
         # A suppressed update must be emitted before its window expires.
         self._retention_ms = max(
             window.retention_ms, window.wait_ms + max(emit.every_ms, needed_ms)
@@ -192,7 +192,7 @@ class SpanTable(WindowedFold):
                 update for span in sorted(due, key=_by_end) for update in self._updates_of(span)
             ]
         deque(closed, maxlen=0)
-        return self._take_changes()
+        return self.take_changes()
 
     def held_until_ms(self) -> int | None:
         """The stream time at which all open windows are closed; None if there are none."""
@@ -241,7 +241,7 @@ class SpanTable(WindowedFold):
 
         Closed windows make room for them, since any number may close before the next commit.
         """
-        needed_from_ms = open_from_ms - self._needed_ms
+        needed_from_ms = open_from_ms - self.needed_ms
         for _ in range(len(self._closed)):
             if (span := self._closed.popleft()).is_gone:
                 continue
@@ -269,7 +269,7 @@ class SpanTable(WindowedFold):
 
     def flush(self) -> Flushed:
         """Encode what changed since the last flush; updates are for `emit="update"` only."""
-        flushed, self._flushed_count = Flushed(), len(self._dirty)
+        flushed, self.flushed_count = Flushed(), len(self._dirty)
         # Deletions first: another window may now have the same start and end.
         spans = [entry for entry in self._dirty if isinstance(entry, Span)]
         for span in sorted(spans, key=lambda span: not span.is_gone):
@@ -287,7 +287,7 @@ class SpanTable(WindowedFold):
 
     def written(self, stream_time_ms: int) -> None:
         """After the store write: drop unneeded windows, and evict states if there are too many."""
-        needed_from_ms = stream_time_ms - self._wait_ms - self._needed_ms
+        needed_from_ms = stream_time_ms - self._wait_ms - self.needed_ms
         closed = self._closed
         while closed and (
             closed[0].is_gone or (closed[0].end_ms < needed_from_ms and not closed[0].is_dirty)
@@ -299,6 +299,10 @@ class SpanTable(WindowedFold):
             self._spill()
         self._spilled.write()
         self._cached_count = self.cached_count()
+        self._maybe_evict_states()
+        self._expire(stream_time_ms)
+
+    def _maybe_evict_states(self) -> None:
         if self._cached_count > self.cache_entries:
             self._cached_count = len(self._dirty)
             for spans in self._spans.values():
@@ -306,7 +310,24 @@ class SpanTable(WindowedFold):
                     if not span.is_dirty:
                         span.value = IN_STORE
                         span.encoded = None
-        self._expire(stream_time_ms)
+
+    def load_windows(self, stored_keys: Sequence[bytes]) -> None:
+        stored_values = self._store.get_many(list(stored_keys))
+        for stored_key, stored in zip(stored_keys, stored_values, strict=True):
+            assert stored is not None, f"window {stored_key!r} is listed"
+            span = self._stored_span(stored_key, unpack_value(stored)[0])
+            insort(self._spans.setdefault(span.key, []), span, key=_START)
+
+    def drop_windows(self, key: bytes, time_ms: float) -> None:
+        needed_from_ms = time_ms - self._wait_ms - self.needed_ms
+        spans = self._spans.pop(key, [])
+        if kept := [span for span in spans if span.end_ms >= needed_from_ms]:
+            self._spans[key] = kept
+        self._cached_count = max(0, self._cached_count - len(spans) + len(kept))
+
+    def written_without_time(self, first_stored_ms: Callable[[], int | None]) -> None:
+        self._open.clear()
+        self._maybe_evict_states()
 
     def _spill(self) -> None:
         """Keep the open windows that end last, so that half of the room is free."""
@@ -373,7 +394,7 @@ class SpanTable(WindowedFold):
 
     def _restore(self, open_from_ms: int) -> None:
         """List the windows of the store that are open or needed."""
-        begin = pack_start(max(0, open_from_ms - self._needed_ms))
+        begin = pack_start(max(0, open_from_ms - self.needed_ms))
         unlisted, limit = dict(self._noted), self.cache_entries + len(self._noted)
         for first, end in ((begin, WINDOWS_END), (flagged(begin, HIDDEN), HIDDEN_END)):
             for stored_key, stored in self._store.scan(first, end):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from math import gcd
 from operator import attrgetter
@@ -77,6 +77,7 @@ class WindowTable(WindowedFold):
         self._window = window
         self._windows: dict[int, dict[bytes, Entry]] = {}
         self._stored_starts = set(stored_starts(store))
+        self._checked_count = 0
         # Windows of which every key is in the cache: others are not looked for in the store.
         self._complete: set[int] = set()
         self._open = OpenWindows(
@@ -316,7 +317,7 @@ class WindowTable(WindowedFold):
         closed = self._close(stream_time_ms)
         if self._emit.when is When.TIME:
             return [self._latest(key) for key in sorted(self._due(closed, stream_time_ms))]
-        return self._take_changes()
+        return self.take_changes()
 
     def _final_updates(self, stream_time_ms: int) -> Iterator[Update]:
         pages = chain.from_iterable(map(self._pages_of, self._close(stream_time_ms)))
@@ -356,7 +357,7 @@ class WindowTable(WindowedFold):
 
     def flush(self) -> Flushed:
         """Encode what changed since the last flush; updates are for `emit="update"` only."""
-        flushed, self._flushed_count = Flushed(), len(self._dirty)
+        flushed, self.flushed_count = Flushed(), len(self._dirty)
         encode = self._serde.encode
         updates = flushed.updates if self._emit.when is When.COMMIT else None
         result = self._fold.result
@@ -403,6 +404,14 @@ class WindowTable(WindowedFold):
             for start_ms in list(self._windows):
                 self._forget(start_ms)
         self._expire(stream_time_ms)
+
+    def written_without_time(self, first_stored_ms: Callable[[], int | None]) -> None:
+        self.written(-1)
+        self._open = OpenWindows()
+        if len(self._stored_starts) > 2 * self._checked_count:
+            first_ms = self._expired_before_ms = first_stored_ms() or 0
+            self._stored_starts = {start for start in self._stored_starts if start >= first_ms}
+            self._checked_count = len(self._stored_starts)
 
     def _entries_of(self, start_ms: int) -> dict[bytes, Entry]:
         entries = self._windows.get(start_ms)

@@ -24,6 +24,9 @@ _WAITING_BYTES: Final = 500  # a suppressed window, in `Waiting` and among the n
 class WindowedFold(Operator):
     """The base of `WindowTable` (tumbling, hopping) and `SpanTable` (session and sliding windows)."""
 
+    needed_ms = 0
+    """How long a closed window is needed to build others from."""
+
     def __init__(
         self,
         store: Store,
@@ -51,7 +54,7 @@ class WindowedFold(Operator):
         self._expired_before_ms = 0
         self._expiry_cursors: dict[bytes, bytes] = {}
         """While expired rows are left: by the start of each range of keys, where the range goes on."""
-        self._flushed_count = 0
+        self.flushed_count = 0
         # The stored entries for suppressed windows: since when, and the operator's payload.
         self._noted = {
             stored_key: unpack_value(stored) for stored_key, stored in store.scan(HIDDEN_END, None)
@@ -105,7 +108,8 @@ class WindowedFold(Operator):
             value = self._copy(value)
         self._changes.append((key, value, timestamp_ms, encoded, None))
 
-    def _take_changes(self) -> list[Update]:
+    def take_changes(self) -> list[Update]:
+        """The changes for `fl.changes()` since the last call."""
         changes, self._changes = self._changes, []
         return changes
 
@@ -113,6 +117,25 @@ class WindowedFold(Operator):
         """The update for a closed window."""
         result = self._fold.result
         return key, state if result is None else result.of(state), timestamp_ms, None, None
+
+    # For `KeyTimeTable`, which closes the windows itself
+
+    def final_update(self, key: bytes, stored: bytes) -> Update:
+        """The update for a closed window, from its stored value."""
+        timestamp_ms, encoded = unpack_value(stored)
+        return self._final(key, self._serde.decode(encoded), timestamp_ms)
+
+    def load_windows(self, stored_keys: Sequence[bytes]) -> None:
+        """Learn the stored windows that a key's next records may need, unless it finds them by their times."""
+
+    def drop_windows(self, key: bytes, time_ms: float) -> None:
+        """Forget those of them that are not needed at this time of the key. They must be flushed."""
+
+    def written_without_time(self, first_stored_ms: Callable[[], int | None]) -> None:
+        """Like `written`, but nothing closes or expires. The function gives the first stored window's time."""
+        raise NotImplementedError
+
+    # Commits
 
     def _flush_noted(self, flushed: Flushed, noted: dict[bytes, tuple[int, bytes]]) -> None:
         """Write the changes to the entries for suppressed windows; `noted` is by store key."""
@@ -126,7 +149,7 @@ class WindowedFold(Operator):
 
     def _expire_rows(self, before_ms: int, *ranges: tuple[bytes, bytes]) -> None:
         """Have the next commit delete the keys in these ranges, or so many that it keeps up with new rows."""
-        limit, cursors = self.step_rows + self._flushed_count, self._expiry_cursors
+        limit, cursors = self.step_rows + self.flushed_count, self._expiry_cursors
         has_begun, has_more = bool(cursors), False
         for begin, end in ranges:
             rows = islice(self._store.scan(cursors.get(begin, begin), end), limit)

@@ -63,6 +63,9 @@ class OperatorStages:
             expects_records=pipeline.owner.expects_records,
             may_split_causes=lambda: not pipeline.numbers_ids,
             partition_of=pipeline.writer.partition_of,
+            has_one_partition=around.topology.has_one_partition(
+                pipeline.sub_topology, around.partition_counts
+            ),
             is_repartitioned=bool(around.topology.placement.number),
             delays_ms=self._delays_ms,
             keyring=around.keyring,
@@ -121,7 +124,7 @@ class OperatorStages:
 
     def _late_records(self, node: OperatorNode, message: str) -> LateRecords:
         pipeline = self._pipeline
-        return LateRecords(message, node.name, pipeline.id.partition, pipeline.owner.why_late)
+        return LateRecords(message, node, pipeline.id.partition, pipeline.owner.why_late)
 
     def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:
         """Writes late rows to their topic; without one, warns that they are dropped."""

@@ -13,6 +13,8 @@ from flowlog.streams.operators.blocks import record_count
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.progress.waits import Lateness, Silence
 from flowlog.streams.time_units import YEAR_MS
+from flowlog.streams.topology.analysis.delays import is_awaited
+from flowlog.streams.topology.graph.nodes import Node
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -23,6 +25,8 @@ PARTLY_LATE: Final = (
     "%s, partition %d: late records missing from some of their windows so far: %d. %s"
 )
 
+_PER_KEY: Final = ". If each key is in order by itself, give the window time_per_key=True"
+
 
 class LateRecords:
     """A counter of a step's late records.
@@ -31,7 +35,7 @@ class LateRecords:
     """
 
     def __init__(
-        self, message: str, step: str, partition: int, why: Callable[[int], Lateness]
+        self, message: str, step: Node, partition: int, why: Callable[[int], Lateness]
     ) -> None:
         self._message, self._step, self._partition, self._why = message, step, partition, why
         self._count = self._warned_count = self._most_ms = 0
@@ -51,19 +55,29 @@ class LateRecords:
         """
         if self._count and self._count >= 2 * self._warned_count:
             self._warned_count = self._count
-            log.warning(self._message, self._step, self._partition, self._count, self._advice())
+            log.warning(
+                self._message, self._step.name, self._partition, self._count, self._advice()
+            )
 
     def _advice(self) -> str:
         timestamp_ms, time_ms = self._last_ms
         why, grace = self._why(time_ms), f'grace="{_rounded_up(self._most_ms / 1000)}"'
+        if self._step.time.is_per_key:
+            return (
+                f"The last one is {(time_ms - timestamp_ms) / 1000:.1f} s behind the time of its key."
+                f" {grace} would have kept them"
+            ) + ", or a longer idle_close" * self._step.time.closes_when_idle
         if why == "forced":
             return "The last one came after idle_close had closed its window, so set a longer one"
+        per_key = _PER_KEY * _may_keep_time_per_key(self._step)
         if not isinstance(why, Silence) and self._most_ms > YEAR_MS:
-            return "One is over a year behind its partition: check the clock of its producer"
+            return (
+                f"One is over a year behind its partition: check the clock of its producer{per_key}"
+            )
         if not isinstance(why, Silence):
             return (
                 f"The last one came after a record of its own partition that is at least"
-                f" {(time_ms - timestamp_ms) / 1000:.1f} s newer. {grace} would have kept them"
+                f" {(time_ms - timestamp_ms) / 1000:.1f} s newer. {grace} would have kept them{per_key}"
             )
         if why.duration_s == inf:
             silence, wait = "since before the task started", ""
@@ -74,6 +88,11 @@ class LateRecords:
             f"The last one came after {why} had been silent {silence}, so that time had moved"
             f" on. {wait}{grace} would have kept them"
         )
+
+
+def _may_keep_time_per_key(step: Node) -> bool:
+    """Whether the step has windows that can take the option; SQL has no word for it."""
+    return step.window is not None and step.in_view is None and not is_awaited(step)
 
 
 def _rounded_up(duration_s: float) -> str:

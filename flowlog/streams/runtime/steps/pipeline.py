@@ -320,8 +320,8 @@ class Pipeline:
     def apply_holds(self) -> None:
         """Give the stages the times that `Holds` has for them now; the others follow the task's again."""
         for stage in self.operator_stages:
-            stage.held_ms = self._holds.held_times.get(stage.node)
-            stage.end_ms = self._holds.end_times.get(stage.node)
+            holds, node = self._holds, stage.node
+            stage.hold(held_ms=holds.held_times.get(node), end_ms=holds.end_times.get(node))
 
     def set_join_time(self, time_ms: int | None) -> None:
         """Give its joins the time by which they forget rows; None if that is the stream time."""

@@ -22,6 +22,7 @@ from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.ordering.order_watch import OrderWatch
 from flowlog.streams.operators.rows import OnFailure, Row
+from flowlog.streams.operators.windows.key_time_table import KeyTimeTable
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
@@ -118,6 +119,11 @@ class OperatorStage:
         self._row_bytes = self.operator.row_bytes(())
         self.memory_user = context.app, node.name, context.partition
         self._log_form = None if is_off else node.log_form(context)
+
+    def hold(self, *, held_ms: int | None, end_ms: int | None) -> None:
+        """Set `held_ms` and `end_ms`."""
+        self.held_ms, self.end_ms = held_ms, end_ms
+        self.operator.is_held, self.operator.has_ended = held_ms is not None, end_ms is not None
 
     def process(self, stream_time_ms: int) -> None:
         if (end_ms := self.end_ms) is not None:
@@ -240,7 +246,11 @@ class OperatorStage:
         if self._needs is not None and min(batch.times) < self._needs.earliest_ms:
             raise ValueError("a record is too early")
         node, seen = self.node, batch.without_keys(self._old_records.erased_keys(self.node))
-        if self.delay_ms is not None:
+        operator, note_records = self.operator, None
+        if isinstance(operator, KeyTimeTable):
+            clocks, note_records = operator.clocks_of(seen.keys, seen.times)
+            seen = replace(seen, clocks=clocks)
+        elif self.delay_ms is not None:
             seen = replace(seen, clocks=[self.now_ms] * len(batch))
         elif (held_ms := self.held_ms) is not None:
             seen = replace(
@@ -255,12 +265,16 @@ class OperatorStage:
             if self._order is not None and not rest:
                 rows = zip(batch.keys, batch.values, batch.times, repeat(None))
                 self._order.see(rows, len(batch))
-            if failed := self.operator.process_groups(groups, fold.update):
+            if note_records is not None:
+                note_records()
+            if failed := operator.process_groups(groups, fold.update):
                 rest.extend(seen.places_of(node.window, failed))
             self._counts["records"] += len(batch) - len(rest)
-            self.inputs[0].extend(
-                batch.row(index, has_value=node.reads_values) for index in sorted(rest)
-            )
+            for index in sorted(rest):
+                row = batch.row(index, has_value=node.reads_values)
+                if isinstance(operator, KeyTimeTable) and seen.keys[index] is not None:
+                    row = operator.judged(row, seen.clocks[index])
+                self.inputs[0].append(row)
 
         return apply
 
@@ -303,6 +317,7 @@ class OperatorStage:
         self.operator.may_use_new_layout = before.may_use_new_layout
         self.operator.may_use_blocks = before.may_use_blocks
         self.operator.join_time_ms = before.join_time_ms
+        self.hold(held_ms=self.held_ms, end_ms=self.end_ms)
 
     @property
     def has_new_layout(self) -> bool:

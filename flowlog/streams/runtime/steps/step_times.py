@@ -62,7 +62,7 @@ class StepTimes:
         behind = steps_behind(sub_topology, step)
         delay_ms = output_delay_ms(step, sub_topology.destinations)
         time = self.by_step[step.name] = StepTime(
-            is_in_order=has_one_partition and delay_ms is None and not _follows_merge(step),
+            is_in_order=has_one_partition and delay_ms is None and not step.follows_merge,
             delay_ms=delay_ms or 0,
             on_begin=partial(self._begin, step.name),
         )
@@ -166,10 +166,6 @@ def _functions_in(sub_topology: SubTopology) -> list[Node]:
     roots = [source.node for source in sub_topology.entries]
     own = set[Node]().union(*(steps_behind(sub_topology, root) for root in roots))
     return [step for step in in_order(roots) if step in own and step.emits_results]
-
-
-def _follows_merge(step: Node) -> bool:
-    return len(step.parents) > 1 or any(map(_follows_merge, step.parents))
 
 
 def _is_new(node: Node, stores: Mapping[str, Store]) -> bool:

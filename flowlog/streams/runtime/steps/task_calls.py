@@ -159,6 +159,12 @@ class TaskCalls:
         )
 
     @property
+    def oldest_s(self) -> float:
+        """Since when its oldest record has waited for a call; inf if none waits."""
+        holds = (self._hold_of(stage.node) for stage in self.stages)
+        return min((hold.since_s for hold in holds if hold), default=inf)
+
+    @property
     def longest_s(self) -> float:
         """The duration of the slowest recent call."""
         return max(stage.longest_s for stage in self.stages)

@@ -68,4 +68,6 @@ def step_shares(task: Task, around: Surroundings) -> list[Share]:
         shares.append(ViewsShare(task, task.pipeline.views, around))
     if task.calls.stages:
         shares.append(AsyncStepsShare(task))
+    if task.key_times is not None:
+        shares.append(task.key_times)
     return shares

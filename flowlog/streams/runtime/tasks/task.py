@@ -51,6 +51,7 @@ from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .first_rows import FirstRows
 from .input_buffers import open_inputs
+from .key_times import KeyTimesShare
 from .shares import JoinJobs, Shares
 from .step_shares import step_shares
 from .time_checks import TimeChecks
@@ -160,6 +161,8 @@ class Task:
         self._has_repartitions = bool(plan.reads or plan.writes)
         self._acts_on_new_events = bool(plan.reads) and acts_on_new_events(topology, sub_topology)
         self.pipeline.bind()
+        per_key = [stage for stage in self.pipeline.operator_stages if stage.node.time.is_per_key]
+        self.key_times = KeyTimesShare(self, per_key, around.timing.arrival_s) if per_key else None
         self.shares.start(step_shares(self, around))
         self._first_rows = FirstRows(self.pipeline)
         """The rows that its tables must get before any input, such as an overall count of 0."""

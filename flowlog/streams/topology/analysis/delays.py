@@ -25,12 +25,7 @@ def is_awaited(node: Node) -> bool:
 
 def waits_for_stream_time(node: Node) -> bool:
     """Whether a step's results depend on the time of all its input, and not only on that of each key."""
-    return node.time.affects_results and (not node.time.is_per_key or has_held_input(node))
-
-
-def has_held_input(node: Node) -> bool:
-    """Whether an earlier step, in any task, may keep this step's records beyond a commit."""
-    return any(parent.time.holds_results or has_held_input(parent) for parent in node.parents)
+    return node.time.affects_results and (not node.time.is_per_key or node.has_held_input)
 
 
 def outlasts_silence(node: Node) -> bool:

@@ -47,6 +47,7 @@ def check_steps(app: Compilation) -> None:
     """Each step checks that it is complete."""
     for step in with_side_stores(app.steps):
         step.check()
+        step.check_key_times(step.parents)  # It may have got timers since it was declared.
 
 
 def check_resources(app: Compilation) -> None:

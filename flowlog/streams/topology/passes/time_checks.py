@@ -9,6 +9,7 @@ import warnings
 from collections.abc import Sequence
 
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.topology.analysis.delays import waits_for_stream_time
 from flowlog.streams.topology.analysis.history import (
     check_history_ends,
 )
@@ -35,10 +36,10 @@ def check_idle_close(app: Compilation) -> None:
 
 def _check_stores(stores: Sequence[StoreNode]) -> None:
     for node in stores:
-        if node.idle_close_ms is None:
+        if node.idle_close_ms is None or node.time.is_per_key:
             continue
         for other in stores:
-            if not other.time.affects_results:
+            if not waits_for_stream_time(other):
                 continue
             is_its_input = node in steps_from(other) and not other.time.measures_gaps
             if not (is_its_input or other in steps_from(node) or _close_together(node, other)):

@@ -1,7 +1,8 @@
 """Before a rebuilt app version goes live, compares its timers and open sessions with the live version's.
 
 If only the live version has one, its result would never be written. If only the next version has
-one, the live version may have written its result already.
+one, the live version may have written its result already. The same goes for the open windows of keys
+that have their own time: the live version has closed those of keys that have gone.
 """
 
 from __future__ import annotations
@@ -10,14 +11,18 @@ from collections import Counter
 from collections.abc import Collection, Iterator
 
 from flowlog.streams.control.resources.changelog_pair import ChangelogPair
+from flowlog.streams.control.resources.inventory import version_inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.serdes.windowed import session_serde
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.topology.graph.names import changelog_topic
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.identity.state_forms import window_of_form
 from flowlog.streams.topology.topology import Stage, Topology
 from flowlog.streams.topology.upkeep.replay import may_send
-from flowlog.streams.windows.kinds import SessionWindow
+from flowlog.streams.windows.key_times import LISTED, row_in_changelog
+from flowlog.streams.windows.kinds import PER_KEY_TEXT, SessionWindow
 
 
 class PendingResults:
@@ -30,11 +35,16 @@ class PendingResults:
         self._admin, self._app = admin, topology.app
         self._pairs: list[tuple[str, Stage, ChangelogPair]] = []
         topics = admin.partition_counts()
+        stored = version_inventory(admin, live).definition.stores
+        per_key = {
+            name for name in stored if window_of_form(stored[name].form).endswith(PER_KEY_TEXT)
+        }
         for sub_topology in topology.sub_topologies:
             for stage in sub_topology.stages:
                 node, store = stage.node, stage.node.time.pending_store
                 has_results = bool(node.children or may_send(node)) and node.name not in kept
-                if store and has_results and changelog_topic(live, store) in topics:
+                is_alike = node.time.is_per_key == (node.name in per_key)
+                if store and has_results and is_alike and changelog_topic(live, store) in topics:
                     old = changelog_topic(live, store)
                     new = changelog_topic(self._app, store)
                     pair = ChangelogPair(admin, old, new, by_partition=node.window is not None)
@@ -55,7 +65,7 @@ class PendingResults:
         for topic, stage, pair in self._pairs:
             lost, repeated = self._count(topic, stage, pair)
             if lost or repeated:
-                kind = "timers" if stage.node.window is None else "open sessions"
+                kind = _kind_of(stage.node)
                 yield (
                     f"the {kind} of {stage.node.name} differ: {lost:,} would never give their"
                     f" results, and {repeated:,} may give them twice"
@@ -68,7 +78,9 @@ class PendingResults:
             for row in pair.differences()
             if row.key != INPUTS_KEY and (row.old is None or row.new is None)
         )
-        if not isinstance(window := stage.node.window, SessionWindow):
+        if stage.node.time.is_per_key:
+            rows = (row for row in rows if row_in_changelog(row.key) == LISTED)
+        if not isinstance(window := stage.node.window, SessionWindow) or window.time_per_key:
             in_old = Counter(row.new is None for row in rows)
             return in_old[True], in_old[False]
         positions = self._admin.positions(self._app)
@@ -82,3 +94,9 @@ class PendingResults:
             if (session.end or 0) + window.wait_ms >= now_ms:
                 surplus[session.key, session.start] += 1 if row.new is None else -1
         return (+surplus).total(), (-surplus).total()
+
+
+def _kind_of(step: Node) -> str:
+    if step.window is None:
+        return "timers"
+    return "open windows" if step.time.is_per_key else "open sessions"

@@ -34,6 +34,7 @@ from flowlog.streams.stored.versions import FailedStep, HeldCut, Step, Versions
 from flowlog.streams.topology.graph.names import application_id, changelog_topic
 from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.windows.key_times import row_in_changelog
 from flowlog.streams.windows.keys import UNREADABLE, changelog_key_of_store, store_key_of_changelog
 from flowlog.streams.windows.panes import CURSOR_KEY
 from flowlog.streams.windows.session_log import SessionRecords
@@ -186,6 +187,8 @@ def _compare(
     for row in pair.differences():
         if cursor and row.key != INPUTS_KEY and store_key_of_changelog(row.key) >= cursor:
             unknown += row.key != cursor_key and row.old != row.new
+            continue
+        if row_in_changelog(row.key):
             continue
         old, new = _result(node, row.old), _result(node, row.new)
         if old == new or row.key == INPUTS_KEY or not row.key.startswith(prefix):

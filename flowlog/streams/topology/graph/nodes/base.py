@@ -192,6 +192,8 @@ class Node:
     schedule: ScheduleNode | None = None
     owner: Node | None = None
     in_view: ViewPart | None = None
+    key_timed: Node | None = field(default=None, repr=False)
+    """The nearest step before it whose windows go by the time of each key."""
     declared_at: tuple[Declaration, ...] = field(default_factory=running_declarations, repr=False)
 
     # What holds for all steps of a class
@@ -230,13 +232,29 @@ class Node:
     """Whether it takes them."""
     emits_results = False
     """Whether it emits what a function may return, with headers, and not a table's updates."""
+    expires_windows = False
+    """Whether it keeps the windows that it gets as rows, until stream time passes their retention."""
     keeps_versions = False
     """Whether it is a join that gets every record of a table's topic, and not its updates."""
 
     def add(self, child: Node) -> None:
-        """Add a downstream step."""
+        """Add a downstream step. Raises as `check_key_times`."""
+        child.check_key_times([*child.parents, self])
         self.children.append(child)
         child.parents.append(self)
+
+    def check_key_times(self, parents: Sequence[Node]) -> None:
+        """Raises TopologyError if it goes by stream time, behind windows that go by the time of each key."""
+        own = (parent if parent.time.is_per_key else parent.key_timed for parent in parents)
+        self.key_timed = table = next(filter(None, own), None)
+        if table is not None and (self.time.affects_results or self.expires_windows):
+            raise TopologyError(
+                f"{self.public_name} goes by event time, so it would lose results of {table.name}:"
+                " with time_per_key=True, those of a slow key come any time later",
+                code="AFTER_TIME_PER_KEY",
+                hint=f"compute it from the input of {table.name}, or leave out time_per_key=True."
+                " Filters, maps, sinks and tables without window= or ttl= can follow",
+            )
 
     def check(self) -> None:
         """Raises TopologyError if the step is not complete when the app is compiled."""
@@ -480,6 +498,16 @@ class Node:
         return []
 
     # Order
+
+    @property
+    def follows_merge(self) -> bool:
+        """Whether its records come by several ways, so that they may overtake each other."""
+        return len(self.parents) > 1 or any(parent.follows_merge for parent in self.parents)
+
+    @property
+    def has_held_input(self) -> bool:
+        """Whether an earlier step, in any task, may keep its records beyond a commit."""
+        return any(parent.time.holds_results or parent.has_held_input for parent in self.parents)
 
     @property
     def needs_order(self) -> bool:

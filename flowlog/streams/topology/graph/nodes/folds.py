@@ -31,27 +31,31 @@ from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.tables.expiring_table import ExpiringTable
 from flowlog.streams.operators.tables.keyed_table import CountTable, KeyedTable
 from flowlog.streams.operators.tables.rate_limit import RateLimit
+from flowlog.streams.operators.windows.key_time_table import KeyTimeTable
 from flowlog.streams.operators.windows.window_choice import make_window_table
 from flowlog.streams.operators.windows.window_rows import ExpiredRows
-from flowlog.streams.records import Tombstone
+from flowlog.streams.operators.windows.windowed import WindowedFold
+from flowlog.streams.records import TIMESTAMP_MAX_MS, Tombstone
 from flowlog.streams.serdes.serde import INT, Serde
 from flowlog.streams.serdes.stand_ins import are_immutable
 from flowlog.streams.state.layout import StoreLayout, row_per_key
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.graph import wiring
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
+from flowlog.streams.windows.key_times import times_bytes
 from flowlog.streams.windows.keys import WAITING, flagged
 from flowlog.streams.windows.kinds import (
     HoppingWindow,
     SessionWindow,
     SlidingWindow,
+    SpanWindow,
     TumblingWindow,
     WindowKind,
     window_text,
 )
 from flowlog.streams.windows.layout import rows_layout, window_layout
 from flowlog.streams.windows.panes import HOPS_MIN, Panes
-from flowlog.streams.windows.stored import is_closed
+from flowlog.streams.windows.stored import emitted_time_ms, is_closed
 
 from .base import SORT_FIRST, Node, StoreNode, UserStateNode
 from .facts import CodeFacts, FoldFacts, KeyingFacts, TimeFacts
@@ -370,6 +374,8 @@ class ExpiringFoldNode(KeyedFoldNode):
 class WindowRowsNode(KeyedFoldNode):
     """A table with a row for each key and window of its parent. The row expires with the window."""
 
+    expires_windows = True
+
     @property
     def window_of_rows(self) -> WindowKind | None:
         return self.parents[0].window
@@ -399,7 +405,11 @@ class WindowedFoldNode(FoldNode):
             if isinstance(window, SlidingWindow)
             else window.wait_ms
         )
-        return super().time._replace(own_delay_ms=delay_ms)
+        time = super().time._replace(own_delay_ms=delay_ms)
+        if not window.time_per_key:
+            return time
+        pending_store = self.name if self.emits_on_close else ""
+        return time._replace(is_per_key=True, lateness_ms=None, pending_store=pending_store)
 
     @property
     def group_fold(self) -> GroupFold | None:
@@ -439,7 +449,7 @@ class WindowedFoldNode(FoldNode):
         window, ready = self.window, self.aggregation
         if not (isinstance(window, HoppingWindow) and self.emits_on_close):
             return None
-        if window.size_ms < HOPS_MIN * window.every_ms:
+        if window.size_ms < HOPS_MIN * window.every_ms or window.time_per_key:
             return None
         if ready is None:
             return Panes(window, int, add, INT.encode, INT.decode)
@@ -455,6 +465,8 @@ class WindowedFoldNode(FoldNode):
         return self.panes is not None and is_exact and not (self.folds_rows or self.takes_windows)
 
     def holds_back(self, store: Store, row_key: bytes, time_ms: int) -> bool:
+        if self.window.time_per_key:
+            time_ms = emitted_time_ms(store, row_key[times_bytes(self.window) :])
         if self.emits_on_close:
             return not is_closed(self.window, row_key, time_ms)
         # When a session grows, its table deletes only the keys that it has emitted itself.
@@ -462,6 +474,22 @@ class WindowedFoldNode(FoldNode):
         return is_session and store.get(flagged(row_key, WAITING)) is not None
 
     def build(self, context: StepContext) -> Operator:
+        if not self.window.time_per_key:
+            return self._table(context, context.now_ms)
+        # At so late a time, a table of sessions or sliding windows loads none of them.
+        time_ms = TIMESTAMP_MAX_MS * 2 if isinstance(self.window, SpanWindow) else -1
+        return KeyTimeTable(
+            context.stores[self.name],
+            self._table(context, time_ms),
+            self.window,
+            emits_on_close=self.emits_on_close,
+            has_one_partition=context.has_one_partition and not self.follows_merge,
+            has_held_input=self.has_held_input,
+            has_idle_close=self.idle_close_ms is not None,
+            wall_clock=context.wall_clock,
+        )
+
+    def _table(self, context: StepContext, time_ms: int) -> WindowedFold:
         return make_window_table(
             context.stores[self.name],
             self.running_serde(context),
@@ -470,7 +498,7 @@ class WindowedFoldNode(FoldNode):
             emit=self.emit,
             takes_windows=self.takes_windows,
             panes=self.panes if self.uses_panes else None,
-            stream_time_ms=context.now_ms,
+            stream_time_ms=time_ms,
             on_failure=context.on_failure,
             cache_entries=context.cache_entries,
         )

@@ -78,6 +78,8 @@ class StepContext:
     delays_ms: Mapping[Node, int | None]
     keyring: Callable[[str, str], Keyring]
     operators: Callable[[OperatorNode], Operator]
+    has_one_partition: bool
+    """Whether all the task's records come from one partition of the app's input."""
     is_repartitioned: bool = False
     list_paths: Collection[str] = ()
     on_retraction: OnRetraction = lambda *_: None
