@@ -101,7 +101,7 @@ class AppTable(Source):
         if asked_ms or is_old:
             self._watch.warnings[f"expired {self.name}"] = text
         if asked_ms or (compares_times and is_old):
-            # A young table lacks old windows too, but it has none that are about to expire.
+            # A young table of an earlier release lacks old windows too, but has none that are about to expire.
             is_sure = any(0 < asked_ms < oldest_ms <= kept_ms for oldest_ms in oldest.values())
             hint = "compare _window_start itself with a later time; retention= of the window keeps future ones for longer"
             self._watch.gaps.append(Gap(text, hint, is_sure))

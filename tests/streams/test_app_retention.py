@@ -2,6 +2,8 @@
 
 import asyncio
 import random
+from dataclasses import dataclass
+from datetime import datetime
 
 import pytest
 
@@ -75,3 +77,48 @@ def test_every_way_to_ask_says_so_and_an_open_range_stays_quiet(caplog):
             assert "may be incomplete" in caplog.text
             with pytest.raises(StateError, match="past their retention"):
                 ask(since=10, until=20)
+
+
+@pytest.mark.parametrize("kind", WINDOWS)
+def test_a_table_is_complete_until_its_first_window_expires(kind, caplog):
+    app, n = counts(WINDOWS[kind](100))
+
+    def complete_since():
+        return asyncio.run(n.ask("a", since=1)).complete_since
+
+    with app.test() as t:
+        for at in 1000, 1003, 1030:  # The second one replaces the row of a session.
+            t.send("clicks", 1, key="a", timestamp=at)
+        for wipe_state in False, True:
+            t.restart(wipe_state=wipe_state)
+            assert complete_since() is None
+            assert t.windows(n, "a", since=1) == t.windows(n, "a") != []
+            assert t.windows(n, "a", since=1, until=500) == []
+        assert "retention" not in caplog.text
+        for at in 1200, 1201:
+            t.send("clicks", 1, key="a", timestamp=at)
+        assert complete_since() > 1100
+        for wipe_state in False, True:
+            t.restart(wipe_state=wipe_state)
+            assert complete_since() > 1100
+            with pytest.raises(StateError, match="past their retention"):
+                t.windows(n, "a", since=1, until=1050)
+
+
+@dataclass
+class Click:
+    page: str
+    at: datetime
+
+
+@pytest.mark.thorough
+def test_a_run_warns_only_if_windows_have_expired(tmp_path, caplog):
+    (tmp_path / "clicks.csv").write_text(
+        "page,at\na,2025-03-01T10:00:00Z\na,2025-03-01T11:00:00Z\n"
+    )
+    app = fl.App("shop")
+    clicks = app.source("clicks", fl.io.files(str(tmp_path / "*.csv"), value=Click), ts="at")
+    n = clicks.by("page").count(name="n", window=fl.tumbling("1h"))
+    app.run_once(data_dir=tmp_path / "data")
+    assert len(n.rows()) == 2
+    assert "retention" not in caplog.text

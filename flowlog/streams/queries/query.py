@@ -213,8 +213,8 @@ def _page_of(
     window = window_of(node)
     if window is None:
         return Page(rows, resume_at)
-    time_ms = store.position().stream_time_ms  # after the rows: a commit meanwhile may delete some
-    return Page(rows, resume_at, complete_since_ms=complete_since_ms(window, time_ms))
+    position = store.position()  # after the rows: a commit meanwhile may delete some
+    return Page(rows, resume_at, complete_since_ms=complete_since_ms(window, position))
 
 
 def scan_rows(

@@ -6,12 +6,16 @@ from contextlib import suppress
 
 from flowlog.base.text_values import format_time
 from flowlog.streams.errors import StateError
+from flowlog.streams.state.store import NOTHING_EXPIRED, StorePosition
 from flowlog.streams.windows.kinds import CustomWindow, HoppingWindow, SpanWindow, WindowKind
 
 
-def complete_since_ms(window: WindowKind, stream_time_ms: int) -> int:
+def complete_since_ms(window: WindowKind, position: StorePosition) -> int:
     """The time from which a store has all windows: none that reaches it can have expired."""
-    expired_ms = stream_time_ms - window.retention_ms
+    if position.expiry_ms == NOTHING_EXPIRED:
+        return 0
+    # A standby's stream time does not follow its changelog.
+    expired_ms = max(position.stream_time_ms, position.expiry_ms or 0) - window.retention_ms
     if expired_ms < 0:
         return 0
     if isinstance(window, SpanWindow):

@@ -6,12 +6,14 @@ Its *position*, how far it is in its changelog and inputs, is written atomically
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from typing import Protocol
+from typing import Final, Protocol
 
 import msgspec
 
 Change = tuple[bytes, bytes | None]
 """A key and its new value; None deletes."""
+NOTHING_EXPIRED: Final = -1
+"""The `expiry_ms` of a store that is known to have lost no window to its retention."""
 
 
 class StorePosition(msgspec.Struct, frozen=True, array_like=True):
@@ -29,6 +31,8 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     logged_number: of the last commit in its changelog that the store has; 0 if not known. See `commit_link`.
     logged_offset: the record that ended that commit lies here or later.
     is_mixed: the store is a gathered view's table, and its rows are not those of one answer.
+    expiry_ms: the stream time by which windows may have expired as of `logged_number`, or `NOTHING_EXPIRED`.
+        None if it has no windows, or that is not known: an earlier release has written it or its changelog.
     """
 
     changelog_offset: int = 0
@@ -42,6 +46,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     logged_number: int = 0
     logged_offset: int = 0
     is_mixed: bool = False
+    expiry_ms: int | None = None
 
     @property
     def closing_ms(self) -> int:

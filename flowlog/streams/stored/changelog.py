@@ -15,7 +15,7 @@ import msgspec
 from flowlog.records.native import codec
 from flowlog.streams.formats import NewerFormatError
 from flowlog.streams.state.entry import pack_timestamp, unpack_value
-from flowlog.streams.state.store import Store, StorePosition
+from flowlog.streams.state.store import NOTHING_EXPIRED, Store, StorePosition
 from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
 
@@ -30,6 +30,11 @@ looked only there.
 """
 MIXED_HEADER: Final = "flowlog.mixed"
 """On the record with `INPUTS_KEY`, if that commit leaves a gathered view's table between two answers."""
+EXPIRY_HEADER: Final = "flowlog.expiry"
+"""On the record with `INPUTS_KEY` of a table with windows: its `StorePosition.expiry_ms`, in decimal digits.
+
+Only the last such record counts, so a commit of an earlier release, which has none, leaves that unknown.
+"""
 
 Inputs = dict[str, tuple[str, int]]
 """By source topic, its id and the next offset; see `StorePosition`."""
@@ -44,6 +49,16 @@ def decode_inputs(value: bytes) -> Inputs:
     if isinstance(inputs, list):
         raise NewerFormatError("a changelog", inputs[0])
     return inputs
+
+
+def expiry_header(expiry_ms: int) -> tuple[str, bytes]:
+    return EXPIRY_HEADER, b"%d" % expiry_ms
+
+
+def _expiry_in(message: Any) -> int | None:
+    """The `StorePosition.expiry_ms` of a store whose changelog ends with this record."""
+    headers = dict(message.headers() or ()) if message.key() == INPUTS_KEY else {}
+    return int(digits) if (digits := headers.get(EXPIRY_HEADER)) else None
 
 
 def start_over(store: Store, now_ms: int) -> None:
@@ -63,8 +78,13 @@ class Restoring:
     It goes on from the store's position.
     """
 
-    def __init__(self, node: StoreNode, store: Store, stream_time_ms: int) -> None:
-        """`stream_time_ms`: the task's stream time at its last commit."""
+    def __init__(
+        self, node: StoreNode, store: Store, stream_time_ms: int, *, is_from_start: bool = False
+    ) -> None:
+        """`stream_time_ms`: the task's stream time at its last commit.
+
+        `is_from_start`: the store is new, and gets all that its changelog has ever had.
+        """
         self.logged_number = store.position().logged_number
         self.logged_offset = store.position().logged_offset
         """The caller sets both before it applies the end of a commit; see `StorePosition`."""
@@ -72,6 +92,9 @@ class Restoring:
         self._stream_time_ms = stream_time_ms
         self._inputs = store.position().inputs
         self._is_view, self._is_mixed = node.in_view is not None, store.position().is_mixed
+        self._has_windows, self._expiry_ms = node.window is not None, store.position().expiry_ms
+        if self._has_windows and is_from_start:
+            self._expiry_ms = NOTHING_EXPIRED
         self._key_form = node.layout.changelog
         self._log_form = node.layout.log_form and node.layout.log_form(store)
 
@@ -82,6 +105,8 @@ class Restoring:
         if self._is_view:
             last = messages[-1]
             self._is_mixed = last.key() != INPUTS_KEY or MIXED_HEADER in dict(last.headers() or ())
+        if self._has_windows:
+            self._expiry_ms = _expiry_in(messages[-1])
         rows = _latest_rows(messages)
         rows.pop(None, None)
         if (inputs := rows.pop(INPUTS_KEY, None)) is not None:
@@ -107,6 +132,7 @@ class Restoring:
             logged_number=self.logged_number,
             logged_offset=self.logged_offset,
             is_mixed=self._is_mixed,
+            expiry_ms=self._expiry_ms,
         )
 
 

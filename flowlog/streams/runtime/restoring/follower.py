@@ -102,7 +102,10 @@ class Follower:
         self._is_searching = bool(position.logged_number) and held.start <= position.logged_offset
         self.next_offset = position.logged_offset if self._is_searching else max(offset, held.start)
         self.end_offset, self.first_offset = held.end, first
-        self._restoring = Restoring(self.item.node, store, self._stream_time_ms)
+        is_from_start = not (self.next_offset or position.inputs or self.item.accepts_gap)
+        self._restoring = Restoring(
+            self.item.node, store, self._stream_time_ms, is_from_start=is_from_start
+        )
         self.needs_start, self._waiting = False, []
         if self.next_offset >= held.end:
             self.take([], held.end, now_ms)

@@ -440,7 +440,7 @@ class Pipeline:
                 name, flushed = self.migrated.popitem()
                 migrating = next(stage for stage in self.operator_stages if stage.node.name == name)
                 migrating.to_log_form(flushed)
-                self._add_flushed(name, flushed, inputs, commit_number)
+                self._add_flushed(migrating, flushed, inputs, commit_number)
             return True
         first = self._flush_at
         self._flush_at = 0
@@ -452,7 +452,7 @@ class Pipeline:
                 if stage.node.mirrors_topic and stage.dirty_count():
                     self._missed_rows.check(stage.node)
                 flushed = stage.flush()
-                self._add_flushed(stage.node.name, flushed, inputs, commit_number)
+                self._add_flushed(stage, flushed, inputs, commit_number)
         return True
 
     def _prepare_flush(self, stage: TaskStage) -> bool:
@@ -465,9 +465,17 @@ class Pipeline:
             queue.prepare_commit()
         return stage.node not in self.lifecycle.waiting_steps
 
-    def _add_flushed(self, name: str, flushed: Flushed, inputs: InputsRead, number: int) -> None:
-        has_open_calls = self.calls.has_records and self.may_run
-        self.store_writer.add(name, flushed, inputs, number, has_open_calls=has_open_calls)
+    def _add_flushed(
+        self, stage: OperatorStage, flushed: Flushed, inputs: InputsRead, number: int
+    ) -> None:
+        self.store_writer.add(
+            stage.node.name,
+            flushed,
+            inputs,
+            number,
+            has_open_calls=self.calls.has_records and self.may_run,
+            time_ms=stage.expiry_ms(self.stream_time_ms),
+        )
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""

@@ -14,8 +14,9 @@ from msgspec import structs
 
 from flowlog.streams.runtime.results.outputs import Outputs
 from flowlog.streams.state.entry import Flushed
-from flowlog.streams.state.store import Store
-from flowlog.streams.stored.changelog import INPUTS_KEY, MIXED_HEADER, encode_inputs
+from flowlog.streams.state.layout import Retention
+from flowlog.streams.state.store import NOTHING_EXPIRED, Store
+from flowlog.streams.stored.changelog import INPUTS_KEY, MIXED_HEADER, encode_inputs, expiry_header
 from flowlog.streams.stored.commit_link import link_header
 from flowlog.streams.topology.topology import SubTopology
 
@@ -51,6 +52,11 @@ class StoreWriter:
         self._written_changelogs: set[str] = set()
         self._logged_numbers: dict[str, int] = {}
         """By store, the last commit that this task has written to its changelog."""
+        self._window_rows = {
+            node.name: node.layout.main for node in sub_topology.stores if node.window is not None
+        }
+        self._logged_expiries: dict[str, int | None] = {}
+        """By store, the `expiry_ms` of that commit."""
         for name in stores:
             if rewrite := around.rewrites.get((name, partition)):
                 rewrite.cancel()  # Its last rows may have been rolled back.
@@ -63,11 +69,13 @@ class StoreWriter:
         commit_number: int,
         *,
         has_open_calls: bool,
+        time_ms: int,
     ) -> None:
         """Keep a step's changes for `write`, and add its changelog rows to the outputs.
 
         With `has_open_calls`, the offsets are logged even without rows. If its commits are lost, a task
         goes on from its changelogs, and must not read the records that wait for calls again.
+        `time_ms`: the time by which the step's retention counts.
         """
         if name not in self._stores and not flushed.changelog:
             return
@@ -84,6 +92,9 @@ class StoreWriter:
         headers.append(link_header(commit_number, self._logged_numbers.get(name, 0)))
         if is_mixed:
             headers.append((MIXED_HEADER, b""))
+        expiry_ms = self._logged_expiries[name] = self._expiry_ms(name, flushed, time_ms)
+        if expiry_ms is not None:
+            headers.append(expiry_header(expiry_ms))
         self._logged_numbers[name] = commit_number
         repeated.append((INPUTS_KEY, encode_inputs(inputs), 0, headers, None))
         self._outputs.add_to(topic, self._partition, flushed.changelog)
@@ -111,7 +122,10 @@ class StoreWriter:
             position = structs.replace(position, end_ms=end_ms)
         if self._logged_numbers.get(name) == commit_number:
             position = structs.replace(
-                position, logged_number=commit_number, logged_offset=before.changelog_offset
+                position,
+                logged_number=commit_number,
+                logged_offset=before.changelog_offset,
+                expiry_ms=self._logged_expiries[name],
             )
         if (is_mixed := self._is_mixed(name)) is not None:
             position = structs.replace(position, is_mixed=is_mixed)
@@ -138,6 +152,22 @@ class StoreWriter:
     def _changelog_of(self, store: str) -> str:
         node = next(node for node in self._sub_topology.stores if node.name == store)
         return self._around.topology.changelog_of(node)
+
+    def _expiry_ms(self, store: str, flushed: Flushed, time_ms: int) -> int | None:
+        """The `StorePosition.expiry_ms` after these changes.
+
+        Any delete of a window that is old enough counts as an expiry, whatever its reason.
+        """
+        rows = self._window_rows.get(store)
+        if rows is None or not isinstance(retention := rows.expiry, Retention):
+            return None
+        position = self._stores[store].position()
+        time_ms = max(0, time_ms, position.stream_time_ms)
+        if position.expiry_ms != NOTHING_EXPIRED:
+            return time_ms
+        deleted = (key for key, stored in flushed.changes if stored is None and rows.has(key))
+        has_expired = any(retention.may_have_expired(key, time_ms) for key in deleted)
+        return time_ms if has_expired else NOTHING_EXPIRED
 
     def _is_mixed(self, store: str) -> bool | None:
         return None if self._views is None else self._views.is_mixed(store)

@@ -18,7 +18,7 @@ from flowlog.streams.control.creating import wait_for_ids
 from flowlog.streams.ports import Admin, AdminTransaction
 from flowlog.streams.progress.marks import carried_writer, signature, take_signature
 from flowlog.streams.progress.merged_input import unpack_done
-from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
+from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs, expiry_header
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
 from flowlog.streams.stored.start_position import start_position
 from flowlog.streams.topology.topology import Source, SubTopology, Topology
@@ -129,7 +129,11 @@ class TaskSplit:
             inputs[topic] = self._ids[topic], offset
         for node in sub_topology.stores:
             changelog = Partition(self._topology.changelog_of(node), number)
-            self._transaction.write(changelog, (INPUTS_KEY, encode_inputs(inputs), 0, None, None))
+            # A standby learns only from this which windows may have expired.
+            headers = [expiry_header(max(0, position.stream_time_ms))] if node.window else None
+            self._transaction.write(
+                changelog, (INPUTS_KEY, encode_inputs(inputs), 0, headers, None)
+            )
         return {
             Partition(topic, number): replace(position, topic_id=topic_id, offset=offset)
             for topic, (topic_id, offset) in inputs.items()
