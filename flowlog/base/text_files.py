@@ -44,6 +44,11 @@ class EncodingError(FlowlogError):
         super().__init__(message, code="TEXT_ENCODING", hint=hint)
 
 
+def escaped_text(data: bytes, encoding: str = "utf-8") -> str:
+    """The bytes as text, with an escape such as `\\xe9` for each byte that is invalid."""
+    return data.decode(encoding, "backslashreplace")
+
+
 def user_path(text: str | os.PathLike[str]) -> Path:
     """A path as the user wrote it; a leading `~` is the home directory.
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from flowlog.base.text_files import escaped_text
 from flowlog.client.bounded import POLL_S, BoundedReader, ReadBounds
 from flowlog.client.cluster import Cluster
 from flowlog.client.direct.fetcher import Batch, Fetched, Fetcher
@@ -181,7 +182,7 @@ def _header_names(names: Any) -> Any:
     try:
         return names.cast(pa.string())
     except pa.ArrowInvalid:
-        return pa.array([name.decode(errors="replace") for name in names.to_pylist()])
+        return pa.array([escaped_text(name) for name in names.to_pylist()])
 
 
 def _by_messages(

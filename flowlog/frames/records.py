@@ -23,6 +23,7 @@ from flowlog.errors import FlowlogError
 from flowlog.schema.inference import FieldPath
 from flowlog.schema.value_reading import MISFITS
 
+from . import stray_bytes
 from .caveats import Caveat
 from .fast_columns import fast_columns
 from .formats import DELETED, READS_JSON, Format, Formats, is_outage
@@ -46,6 +47,14 @@ _OWN: Final = {
     "_deleted": pa.bool_(),
 }
 _TIME_MAX_MS: Final = 2**63 // 1000 - 1
+
+
+class UndecodedError(FlowlogError):
+    """The error raised when a record's `part`, its "key", "value" or "timestamp", cannot be decoded."""
+
+    def __init__(self, message: str, part: str, topic: str, *, partition: int, offset: int) -> None:
+        super().__init__(message, code="INVALID_RECORD")
+        self.part, self.topic, self.partition, self.offset = part, topic, partition, offset
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +119,8 @@ class RecordColumns:
             key in ("auto", "text", "any", "raw"),
         )
         self._key = KeyLayout(topic, declared, is_text=is_text, is_bytes=key == "bytes")
-        self._decode_key = formats.key_decoder(key)
+        self._decode_key = stray_bytes.key_decoder(formats.key_decoder(key), key, keys)
+        self._decode_value = stray_bytes.value_decoder(self.reading, options.value)
         self._topic, self._types, self._formats = topic, types, formats
         self._decoding = threading.Lock()
 
@@ -269,7 +279,7 @@ class RecordColumns:
         if self.reading.format in READS_JSON and not layout.has_defaults(keys):
             with suppress(*MISFITS, msgspec.DecodeError, RecursionError):
                 return list(map(object_decoder(keys), raw["value"].fill_null(b"{}").to_pylist()))
-        values = self._decoded(raw, "value", self.reading.decode, plan, arrays)
+        values = self._decoded(raw, "value", self._decode_value, plan, arrays)
         deleted = pa.array([value is DELETED for value in values], pa.bool_())
         arrays["_deleted"] = pc.or_(raw["value"].is_null(), deleted)
         return [{} if value is DELETED else layout.fields_of(value) for value in values]
@@ -298,10 +308,10 @@ class RecordColumns:
         return decoded
 
     def _report(self, raw: Any, at: int, part: str, problem: str, plan: Plan) -> None:
-        place = f"at offset {raw['offset'][at]} of {self._topic}-{raw['partition'][at]}"
+        partition, offset = raw["partition"][at].as_py(), raw["offset"][at].as_py()
+        place = f"at offset {offset} of {self._topic}-{partition}"
         if plan.on_error == "fail":
-            raise FlowlogError(
-                f"the {part} {place} cannot be decoded: {problem}", code="INVALID_RECORD"
-            )
+            message = f"the {part} {place} cannot be decoded: {problem}"
+            raise UndecodedError(message, part, self._topic, partition=partition, offset=offset)
         plan.bad_counts[part] += 1
         plan.first_problems.setdefault(part, f"{place}: {problem}")

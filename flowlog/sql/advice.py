@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping
 from typing import Final
 
 from flowlog.frames.caveats import Caveat
+from flowlog.frames.records import UndecodedError
 from flowlog.frames.source import Source
 
 from .catalog import Place, as_typed
@@ -35,6 +37,19 @@ def type_warnings(sources: Mapping[Place, Source], needs: Needs) -> list[str]:
             if not scans or any(caveat.path[0] in scan.columns for scan in scans)
         ]
     return warnings
+
+
+def undecoded_hint(error: UndecodedError) -> str:
+    """How to go on past a record that does not decode, and a command that shows it."""
+    hint = "flowlog sql --on-error null goes on"
+    if error.part == "timestamp":
+        return hint
+    statement = (
+        f"select {'_key' if error.part == 'key' else 'value'} from {as_typed(error.topic)}"
+        f" where _partition = {error.partition} and _offset = {error.offset}"
+    )
+    command = f"flowlog sql --{error.part}-format text {shlex.quote(statement)}"
+    return f"{hint}; this shows it: {command}"
 
 
 def type_hint(sources: Mapping[Place, Source], text: str) -> str:

@@ -23,12 +23,20 @@ from flowlog.client.access.people import UNRESTRICTED, Actor
 from flowlog.client.cluster import Cluster
 from flowlog.errors import FlowlogError
 from flowlog.frames.known import KnownTopics
+from flowlog.frames.records import UndecodedError
 from flowlog.frames.source import ColumnsChangedError, Source, Watch
 from flowlog.frames.topics import TopicSource
 from flowlog.registry.display import open_decoder
 
 from . import lockdown
-from .advice import blob_warnings, text_warning, type_hint, type_warnings, whole_row_warnings
+from .advice import (
+    blob_warnings,
+    text_warning,
+    type_hint,
+    type_warnings,
+    undecoded_hint,
+    whole_row_warnings,
+)
 from .catalog import MAIN, Catalog, Decoding
 from .databases import LockedDatabase, open_database
 from .hidden_fields import selecting_statements, topics_to_search
@@ -459,7 +467,9 @@ class Query:
         return sum(offsets.record_count for offsets in ranges) <= SMALL_RECORDS
 
     def _explained(self, failure: BaseException) -> BaseException:
-        if isinstance(failure, FlowlogError):
+        if isinstance(failure, UndecodedError):
+            failure.hint = undecoded_hint(failure)
+        elif isinstance(failure, FlowlogError):
             failure.hint = failure.hint or _HINTS.get(failure.code, "")
         if not isinstance(failure, duckdb.Error | OSError):
             return failure
@@ -481,7 +491,7 @@ class Query:
 _MISFITS: Final = ("Binder", "Conversion")
 """The errors that columns from a sample can cause."""
 _HINTS: Final = {
-    "INVALID_RECORD": "flowlog sql --on-error null goes on; --value-format text shows the value",
+    "INVALID_RECORD": "with flowlog sql --value-format text, the column value has each record as text",
     "COLUMNS_CHANGED": "the result is incomplete; run it with --sample all",
 }
 

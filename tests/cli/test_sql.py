@@ -2,6 +2,7 @@
 
 import csv
 import json
+import shlex
 import signal
 import subprocess
 import sys
@@ -22,7 +23,7 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.sql.catalog import Decoding
 from flowlog.sql.session import Session
 from tests.e2e.worker_process import WorkerProcess
-from tests.frames.logs import cluster_of, write
+from tests.frames.logs import cluster_of, producer_of, send, write
 from tests.process import Process
 from tests.registry.serving import serving
 from tests.waiting import stretched, wait_until
@@ -250,3 +251,23 @@ def test_each_followed_result_has_a_mark_also_an_empty_one(run, ask, flowlog_bro
     text = "select count(*) n from followed having n != 1"
     out = run("sql", "-b", flowlog_broker.bootstrap, "--follow", "-o", "jsonl", text)[1]
     assert out.split() == ['{"_result":1}', '{"n":0}', '{"_result":2}', '{"_result":3}', '{"n":2}']
+
+
+def test_the_hint_for_a_record_that_does_not_decode_works(run, flowlog_broker, flowlog_topic):
+    topic = flowlog_topic()
+    write(flowlog_broker, topic, [{"n": 1}, b"caf\xe9\0", {"n": 2}])
+    common = ("sql", "-b", flowlog_broker.bootstrap, "-o", "csv")
+    code, _, err = run(*common, f'select sum(n) from "{topic}"')
+    assert (code, "--on-error null" in err) == (1, True)
+    hinted = shlex.split(err.partition("this shows it: flowlog sql ")[2].splitlines()[0])
+    code, out, _ = run(*common, *hinted)
+    assert (code, out.split()) == (0, ["value", "caf\\xe9\0"])
+
+
+def test_the_hint_for_a_key_that_does_not_decode_works(run, flowlog_broker, flowlog_topic):
+    topic = flowlog_topic()
+    send(producer_of(flowlog_broker), topic, [{"key": b"caf\xe9 au lait", "value": {"n": 1}}])
+    common = ("sql", "-b", flowlog_broker.bootstrap, "-o", "csv")
+    err = run(*common, "--key-format", "msgpack", f'select _key from "{topic}"')[2]
+    hinted = shlex.split(err.partition("this shows it: flowlog sql ")[2].splitlines()[0])
+    assert run(*common, *hinted)[1] == "_key\ncaf\\xe9 au lait\n"

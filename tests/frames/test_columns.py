@@ -22,6 +22,7 @@ from flowlog.frames.published import SourceTypes
 from flowlog.frames.raw import RAW
 from flowlog.frames.records import RecordColumns, TopicOptions
 from flowlog.frames.value_arrays import value_array
+from flowlog.io.reading.text_rows import line_text
 from flowlog.registry.display import Decoder, json_encoder
 from flowlog.registry.schemas import Resolved
 from flowlog.schema.annotations import describe
@@ -125,10 +126,43 @@ def test_keys_that_are_not_text_are_bytes():
     assert converted([b"1", b"2"], [b"a", b"\xff"])["_key"].to_pylist() == [b"a", b"\xff"]
 
 
+def test_a_stray_byte_among_keys_of_text_is_escaped():
+    keys = [b"a", b"b", b"caf\xe9"]
+    assert converted([b"1"] * 3, keys)["_key"].to_pylist() == ["a", "b", "caf\\xe9"]
+    keys[2] = b"\0\0\0\xe9"
+    assert converted([b"1"] * 3, keys)["_key"].to_pylist() == keys
+
+
+@pytest.mark.parametrize("is_sampled", [True, False])
+@pytest.mark.parametrize(
+    ("form", "line", "name"),
+    [
+        ("auto", b"%s", "value"),
+        ("text", b"%s", "value"),
+        ("auto", b'{"a": "%s"}', "a"),
+        ("json", b'{"a": "%s"}', "a"),
+    ],
+)
+def test_a_byte_that_is_not_utf_8_is_escaped_as_by_tail(form, line, name, is_sampled):
+    texts = ["thé".encode(), b"caf\xe9 \xff\xfe \xc3\xa9", b"tea"]
+    raw = raw_of([line % text for text in texts])
+    columns = learned(raw if is_sampled else raw[:1], form)
+    batch = columns.convert(raw, columns.plan(None, True, "fail"))
+    assert batch[name].to_pylist() == [line_text(text, "utf-8") for text in texts]
+
+
+@pytest.mark.parametrize(("form", "bad"), [("auto", b"\0\0\0\xe9"), ("any", b"caf\xe9")])
+def test_binary_values_and_those_of_exports_are_not_escaped(form, bad):
+    columns = learned(raw := raw_of([b"a", bad, b"b"]), form)
+    with pytest.raises(FlowlogError, match="value at offset 1 of t-0"):
+        columns.convert(raw, columns.plan(None, True, "fail"))
+
+
 @pytest.mark.parametrize(
     "bad",
     [
-        b'{"a": "\xff"}',
+        b'{"a": \xff}',
+        b'{"a": "\\\xff"}',
         b'{"a": "\\udc00"}',
         b'{"a": "x"}{"a": "y"}',
         b"",

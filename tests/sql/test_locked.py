@@ -98,3 +98,11 @@ def test_a_query_ends_at_its_limits(flowlog_broker, text, limits, is_cancelled, 
     with pytest.raises(FlowlogError, match=message) as raised:
         run_locked(cluster_of(flowlog_broker).settings, text, limits, None, lambda: is_cancelled)
     assert raised.value.code == "SQL_LIMIT"
+
+
+def test_a_line_with_a_latin_1_byte_is_read_without_options(flowlog_broker, flowlog_topic):
+    """The console and the PostgreSQL port have none."""
+    topic = flowlog_topic()
+    write(flowlog_broker, topic, [b"tea", b"caf\xe9", b"milk"])
+    with asking(cluster_of(flowlog_broker), is_locked=True) as ask:
+        assert ask(f"select value from \"{topic}\" where value like 'c%'") == [("caf\\xe9",)]

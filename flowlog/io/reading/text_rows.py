@@ -7,7 +7,13 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Any, BinaryIO, NamedTuple
 
-from flowlog.base.text_files import BINARY, EncodingError, head_and_encoding, line_lists
+from flowlog.base.text_files import (
+    BINARY,
+    EncodingError,
+    escaped_text,
+    head_and_encoding,
+    line_lists,
+)
 from flowlog.streams.records import Rec
 
 from .file_rows import PACKED_SUFFIXES, RowBlock, content_blocks
@@ -22,7 +28,7 @@ class Line(NamedTuple):
 
 def line_text(line: bytes, encoding: str) -> str:
     """Decode a line. Invalid bytes become escapes, so no line is bad."""
-    return line.removeprefix(codecs.BOM_UTF8).decode(encoding, "backslashreplace")
+    return escaped_text(line.removeprefix(codecs.BOM_UTF8), encoding)
 
 
 def text_rows(
