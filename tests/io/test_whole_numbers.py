@@ -71,7 +71,7 @@ def test_a_whole_float_is_an_int_only_where_one_is_declared(tmp_path, name, kind
 
 @pytest.mark.parametrize(
     "text",
-    ["12.5", "12.05", "9007199254740992.0", "1.23457E+15", '"12"', '"12.0"', "[1.0]", "1.0,"],
+    ["12.5", "12.05", "9007199254740992.0", "1.23457E+15", '"12.5"', '"1e3"', "[1.0]", "1.0,"],
 )
 def test_no_other_value_becomes_an_int(tmp_path, text):
     values, [bad] = read(tmp_path, "a.jsonl", f'{{"n": {text}}}\n'.encode(), int)

@@ -104,8 +104,9 @@ def files(
             A rewritten file replaces its earlier rows in a table, and under `flowlog dev` and
             `flowlog run`; elsewhere it stops the worker. `on_change="stop"` always stops it, and
             `on_change="read_again"` takes the file for a new delivery, whose rows are all added.
-            `encoding`, and for CSV `separator`, `decimal`, `dates` and `header_line`, say what a file
-            does not show. `tz`, such as "Europe/Berlin", is the zone of CSV times without one.
+            `encoding`, `decimal`, `dates`, and for CSV `separator` and `header_line`, say what a file
+            does not show. `tz`, such as "Europe/Berlin", is the zone of times without one, except
+            those that JSON has in ISO 8601.
             `ambiguous` and `nonexistent` are for its times that a change of the clocks repeats or skips.
             For CSV without a header, `header=False` takes the fields in their order, and a list
             names the columns.

@@ -21,11 +21,12 @@ from flowlog.io.reading.csv.table import CsvTable, places_of
 from flowlog.io.reading.file_problems import log
 from flowlog.io.reading.file_rows import RowBlock, RowErrors, content_blocks, in_stored_form
 from flowlog.io.reading.json_rows import array_rows, holds_array, line_rows, members_of
+from flowlog.io.reading.quoted_values import QuotedValues
 from flowlog.io.reading.text_rows import text_rows
 from flowlog.schema.annotations import describe
 from flowlog.schema.model import DataField, DataType, refined
 from flowlog.streams.connectors.protocols import ConnectorError
-from flowlog.streams.serdes.typed_json import type_name
+from flowlog.streams.serdes.typed_json import models_in, type_name
 
 Format = Literal["csv", "jsonl", "json", "parquet", "lines"]
 """A file in the format "json" holds one array, or JSON Lines."""
@@ -131,6 +132,17 @@ class RowReader:
         return refined(self._type, stored)
 
     def _json_rows(self, file: BinaryIO, path: str, form: Format) -> Iterator[RowBlock]:
+        blocks = partial(self._json_blocks, file, path, form)
+        is_lax = bool(models_in(self._type.annotation))
+        quoted = QuotedValues(self._type, self._options, blocks, is_lax=is_lax)
+        for number, block in enumerate(blocks()):
+            for warning in () if number else quoted.unused_options(block):
+                log.warning("%s: %s", path, warning)
+            yield block._replace(respelled=quoted.respelled)
+        for warning in quoted.warnings():
+            log.warning("%s: %s", path, warning)
+
+    def _json_blocks(self, file: BinaryIO, path: str, form: Format) -> Iterator[RowBlock]:
         """Read JSON Lines or a JSON array.
 
         Unless the format says so, an array holds the rows only if a row cannot be an array.

@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, BinaryIO, Final
 
+import msgspec
+
 from flowlog.base.text_files import EncodingError
 from flowlog.errors import FlowlogError
 from flowlog.io.reading.file_pattern import FilePattern
@@ -92,7 +94,7 @@ class OpenFile:
             if (block := next(self._blocks, None)) is None:
                 return range(0)
             self._numbers, self._to_json = block.numbers, cache(block.to_json)
-            self._raws, self._at = block.raws(), 0
+            self._raws, self._at, self._respelled = block.raws(), 0, block.respelled
         taken = range(self._at, min(self._at + most, len(self._raws)))
         text = b"\n".join([*self._raws[taken.start : taken.stop], b""])
         self._digest.update(text)
@@ -155,12 +157,29 @@ class OpenFile:
             try:
                 if index in errors:
                     raise errors[index]
-                records.append(record_of(values[index]))
+                try:
+                    records.append(record_of(values[index]))
+                except (ValueError, msgspec.DecodeError) as refusal:
+                    records.append(self._read_respelled(values[index], refusal))
             except FlowlogError:
                 raise
             except Exception as error:  # A class's own checks, and `key`, may raise anything.
                 place = f"{self.name}:{self._numbers[index]}"
                 bad_rows.append(BadRow(error.with_traceback(None), place, self._raws[index]))
+
+    def _read_respelled(self, row: bytes, refusal: Exception) -> Any:
+        """The record of a refused row of JSON, if that only spells some values as CSV may."""
+        if self._respelled is None or isinstance(refusal, FlowlogError):
+            raise refusal
+        respelled, problem = self._respelled(row)
+        try:
+            if respelled is None:
+                raise refusal
+            return self._reading.record_of(respelled)
+        except (ValueError, msgspec.DecodeError) as error:
+            if problem and not isinstance(error, FlowlogError):
+                raise msgspec.ValidationError(f"{error}; {problem}") from None
+            raise
 
 
 @contextmanager

@@ -31,12 +31,14 @@ class RowBlock(NamedTuple):
     raws: each row as the file has it. A source's stored position has a digest of these bytes.
     to_json: each row as JSON, and the errors. The JSON of a bad row means nothing. For text, see `Line`.
     cells: for CSV, the texts of the column at a place.
+    respelled: for JSON, see `QuotedValues.respelled`.
     """
 
     numbers: Sequence[int]
     raws: Callable[[], list[bytes]]
     to_json: Callable[[], tuple[list[bytes], RowErrors]]
     cells: Callable[[int], Sequence[str]] | None = None
+    respelled: Callable[[bytes], tuple[bytes | None, str]] | None = None
 
 
 def in_stored_form(record: DataType, members: dict[str, Any]) -> Any:

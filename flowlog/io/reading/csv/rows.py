@@ -11,7 +11,7 @@ A *block* is a run of consecutive rows that are read together.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, lru_cache, partial
 from typing import Any, Final, NamedTuple
@@ -22,7 +22,7 @@ from flowlog.base.logs import shortened
 from flowlog.io.reading.file_rows import RowBlock, RowErrors
 from flowlog.io.reading.json_rows import is_json, members_of
 from flowlog.schema import spellings
-from flowlog.schema.model import DataField
+from flowlog.schema.model import DataField, DataType
 from flowlog.schema.spellings import ANY, DATE_ORDERS, MISSING, PLAIN, PlainForm
 from flowlog.schema.text_reading import Option, TextReader, TwoMeaningsError
 
@@ -33,7 +33,7 @@ from .times import IN_PARTS, IsoTimes, without_clocks
 
 EVIDENCE_ROWS: Final = 100_000
 """So many rows are searched for cells that show a column's convention."""
-_SHOWN_CHARACTERS: Final = 60
+SHOWN_CHARACTERS: Final = 60
 _ALIKE_DIGITS: Final = str.maketrans("23456789", "11111111")
 """Numbers that differ only in these digits fit the same conventions."""
 _KEEPS_ITS_LOOK: Final = {
@@ -61,11 +61,15 @@ class CsvColumn(NamedTuple):
     has_empty_text: bool = False
 
 
+def declared_kind(declared: DataType) -> str:
+    """The `CsvColumn.kind` for a type. A field without a type gets the text."""
+    kind = "text" if declared.annotation is Any else declared.column_kind
+    return "number" if kind == "float" and declared.kind == "union" else kind
+
+
 def declared_column(place: int, field: DataField) -> CsvColumn:
-    """The column for a field of a class. A field without a type gets the text."""
-    kind: str = "text" if field.type.annotation is Any else field.type.column_kind
-    if kind == "float" and field.type.kind == "union":
-        kind = "number"
+    """The column for a field of a class."""
+    kind = declared_kind(field.type)
     if not field.type.is_optional and not field.is_required:
         return CsvColumn(place, field.stored_name, kind, None)
     is_text = kind in ("text", "bytes") and not field.type.is_optional
@@ -98,7 +102,7 @@ def named_columns(
 
 def shown_cell(table: CsvTable, place: int, text: str) -> str:
     """A cell and its column, for a message."""
-    return f"{shortened(text, _SHOWN_CHARACTERS)!r} in column {table.names[place] or place + 1!r}"
+    return f"{shortened(text, SHOWN_CHARACTERS)!r} in column {table.names[place] or place + 1!r}"
 
 
 class CsvConverter:
@@ -250,27 +254,8 @@ class _CellWriter:
             return _json(text) if text else self.column.if_empty
         if text.strip() in MISSING:
             return self.column.if_empty
-        match kind:
-            case "int":
-                return str(spellings.int_of(reader.number(text)))
-            case "float":
-                return spellings.not_finite(text) or repr(spellings.float_of(reader.number(text)))
-            case "number":
-                return spellings.not_finite(text) or reader.number(text)
-            case "decimal":
-                return _json(reader.number(text))
-            case "bool":
-                return _json(spellings.boolean_of(text))
-            case "date":
-                return _json(reader.day(text))
-            case "datetime":
-                return _json(reader.moment(text))
-            case "time":
-                return _json(spellings.time_of(text))
-            case "uuid":
-                return _json(text.strip())
-            case "duration" if (span := spellings.duration_of(text)) is not None:
-                return _json(span)
+        if (value := typed_json(kind, text, reader)) is not None:
+            return value
         # A list or a class is JSON in its cell. Other text is left for the field's type to judge.
         is_value = is_json(text.encode()) and not spellings.not_finite(text)
         return text.strip() if is_value else _json(text)
@@ -280,18 +265,51 @@ class _CellWriter:
 
         The file is read a second time, so that no value depends on where a worker has restarted.
         """
-        is_date = option == "dates"
-        readings_of = spellings.date_readings if is_date else spellings.number_readings
-        fitting, left = set(DATE_ORDERS if is_date else ".,"), EVIDENCE_ROWS
+        fitting, left = fitting_conventions(option, ()), EVIDENCE_ROWS
         for block in self._table.blocks():
             cells = block.columns[self.column.at]
-            texts = set((without_clocks(cells) if is_date else cells).texts()[:left])
-            for text in texts if is_date else {text.translate(_ALIKE_DIGITS) for text in texts}:
-                if (readings := readings_of(text)) and ANY not in readings:
-                    fitting &= readings.keys()
+            texts = set((without_clocks(cells) if option == "dates" else cells).texts()[:left])
+            fitting &= fitting_conventions(option, texts)
             if (left := left - len(block.lines)) <= 0:
                 break
         return fitting
+
+
+def typed_json(kind: str, text: str, reader: TextReader) -> str | None:
+    """The JSON of a cell that is not empty; None if no parser is for it. Raises as `TextReader`."""
+    match kind:
+        case "int":
+            return str(spellings.int_of(reader.number(text)))
+        case "float":
+            return spellings.not_finite(text) or repr(spellings.float_of(reader.number(text)))
+        case "number":
+            return spellings.not_finite(text) or reader.number(text)
+        case "decimal":
+            return _json(reader.number(text))
+        case "bool":
+            return _json(spellings.boolean_of(text))
+        case "date":
+            return _json(reader.day(text))
+        case "datetime":
+            return _json(reader.moment(text))
+        case "time":
+            return _json(spellings.time_of(text))
+        case "uuid":
+            return _json(text.strip())
+        case "duration" if (span := spellings.duration_of(text)) is not None:
+            return _json(span)
+    return None
+
+
+def fitting_conventions(option: Option, texts: Iterable[str]) -> set[str]:
+    """The decimal marks, or the orders of dates, that fit all these cells."""
+    is_date = option == "dates"
+    readings_of = spellings.date_readings if is_date else spellings.number_readings
+    fitting = set(DATE_ORDERS if is_date else ".,")
+    for text in texts if is_date else {text.translate(_ALIKE_DIGITS) for text in texts}:
+        if (readings := readings_of(text)) and ANY not in readings:
+            fitting &= readings.keys()
+    return fitting
 
 
 def number_form(table: CsvTable, mark: str | None) -> PlainForm:
