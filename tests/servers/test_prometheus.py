@@ -110,6 +110,49 @@ def test_a_loss_raises_an_alert_for_an_hour_even_if_it_came_before_the_first_scr
     check_rules(tmp_path, series, firing)
 
 
+def test_a_count_raises_its_alert_even_if_no_scrape_saw_it_grow(tmp_path):
+    """The time is 90 minutes. Each case has the counter, and one that shows a restart."""
+    counters = {
+        "DeadLetters": 'stream_records_total{outcome="dead_letters", ',
+        "ConnectorBadRows": 'stream_connector_records_total{outcome="skipped", ',
+        "DataLoss": "stream_losses_total{",
+        "UncleanElection": 'elections_total{clean="false", ',
+        "BrokerTaskFailing": "task_failures_total{",
+    }
+    firing = {
+        "first": ("_x85 1x5", "_x85 1+1x5"),
+        "first-and-gone": ("_x85 1 stale", "_x85 1 stale"),
+        "later": ("0x85 1x4", "0+1x90"),
+        "restarted": ("1x90", "0+1x85 1+1x4"),
+        "long-away": ("1x9 stale _x75 1x4", "0+1x9 stale _x75 1+1x4"),
+    }
+    quiet = {
+        "old": ("1x90", "0+1x90"),
+        "none": ("_x85 0x5", "_x85 0+1x5"),
+        "none-after-restart": ("1x85 0x4", "0+1x85 1+1x4"),
+        "missed-scrapes": ("1x29 stale 1x43 stale 1x14", "0+1x90"),
+    }
+    series = [
+        {"series": f'flowlog_{start}app="{case}", instance="{case}"}}', "values": values}
+        for case, (counts, work) in (firing | quiet).items()
+        for start, values in [
+            *((start, counts) for start in counters.values()),
+            ("stream_commits_total{", work),
+            ("broker_cpu_seconds_total{", work),
+        ]
+    ]
+    expected = {
+        "expr": 'count by (alertname, app) (ALERTS{alertstate="firing"})',
+        "eval_time": "90m",
+        "exp_samples": [
+            {"labels": f'{{alertname="Flowlog{name}", app="{case}"}}', "value": 1}
+            for name in counters
+            for case in firing
+        ],
+    }
+    check_rules(tmp_path, series, expected, every="5m")
+
+
 def test_backups_that_have_stopped_or_never_ran_raise_an_alert(tmp_path):
     """The time is 27 hours, or 1,620 minutes."""
     series = [

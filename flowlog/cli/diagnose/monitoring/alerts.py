@@ -35,10 +35,29 @@ def _named(series: str) -> str:
     return f'label_replace({series}, "name", "$1", "app", "(.+?)(?:[.]v[0-9]+)?")'
 
 
+def _counted(counter: str, *, within: str = "15m") -> str:
+    """PromQL for the series of a counter that have counted something within this time.
+
+    `increase` misses what a process counts before its first scrape. The series is new then, or has the
+    value of the process before it, and only the reset of a busier counter shows the restart.
+    """
+    is_of_worker = counter.startswith("flowlog_stream_")
+    busy = "flowlog_stream_commits_total" if is_of_worker else "flowlog_broker_cpu_seconds_total"
+    return (
+        f"increase({counter}[{within}]) > 0"
+        # With a range, a few failed scrapes do not make a series look new.
+        f" or (last_over_time({counter}[{within}]) > 0"
+        f" unless last_over_time({counter}[5m] offset {within}))"
+        f" or ({counter} > 0 and on (job, instance) resets({busy}[{within}]) > 0)"
+    )
+
+
 _INACTIVE: Final = "flowlog_stream_inactive_version"
 _UNLESS_INACTIVE: Final = f'unless on (app) label_replace(group without (app) ({_INACTIVE}), "app", "$1", "group", "(.*)")'
 _LAST_BACKUP: Final = "max by (job) (last_over_time(flowlog_last_backup_timestamp_seconds[15m]))"
 """PromQL for the time of the last backup, which keeps its value while the brokers restart."""
+_DEAD_LETTERS: Final = 'flowlog_stream_records_total{outcome="dead_letters"}'
+_BAD_ROWS: Final = 'flowlog_stream_connector_records_total{outcome!="processed"}'
 _CERTIFICATE: Final = "The certificate of {{ $labels.subject }} on {{ $labels.instance }}"
 
 ALERTS: Final = (
@@ -94,7 +113,7 @@ ALERTS: Final = (
         "FlowlogUncleanElection",
         "critical",
         "0m",
-        'increase(flowlog_elections_total{clean="false"}[15m]) > 0',
+        _counted('flowlog_elections_total{clean="false"}'),
         "A replica that was out of sync became a leader.",
         "Acknowledged records may be lost. Start the other replicas: they set aside what the leader lacks.",
     ),
@@ -118,7 +137,7 @@ ALERTS: Final = (
         "FlowlogBrokerTaskFailing",
         "warning",
         "0m",
-        "increase(flowlog_task_failures_total[15m]) > 0",
+        _counted("flowlog_task_failures_total"),
         "A background task of {{ $labels.instance }} has failed, and is tried again.",
         "Its log has the traceback under `task.failed`; please report it. If the alert stays, restart the broker.",
     ),
@@ -249,9 +268,7 @@ ALERTS: Final = (
         "FlowlogDataLoss",
         "warning",
         "0m",
-        # A loss that is noticed at the start is a series' first value, which increase() misses.
-        "increase(flowlog_stream_losses_total[1h]) > 0 or (flowlog_stream_losses_total > 0"
-        " unless flowlog_stream_losses_total offset 1h)",
+        _counted("flowlog_stream_losses_total", within="1h"),
         "Worker {{ $labels.instance }} of {{ $labels.app }} has noticed lost data: {{ $labels.kind }}.",
         "`flowlog doctor APP` explains the kind of loss, and the worker's log names the topic, step or connector.",
     ),
@@ -295,7 +312,7 @@ ALERTS: Final = (
         "FlowlogDeadLetters",
         "warning",
         "0m",
-        'sum by (app, step) (increase(flowlog_stream_records_total{outcome="dead_letters"}[15m])) > 0',
+        f"sum by (app, step) ({_counted(_DEAD_LETTERS)})",
         "Step {{ $labels.step }} of {{ $labels.app }} has new dead letters.",
         "See them with `flowlog dlq list`, fix the cause, then run `flowlog dlq replay`.",
     ),
@@ -328,8 +345,7 @@ ALERTS: Final = (
         "FlowlogConnectorBadRows",
         "warning",
         "0m",
-        "sum by (app, connector)"
-        ' (increase(flowlog_stream_connector_records_total{outcome!="processed"}[15m])) > 0',
+        f"sum by (app, connector) ({_counted(_BAD_ROWS)})",
         "Connector {{ $labels.connector }} of {{ $labels.app }} has left out bad rows.",
         "The worker's log names them, and `flowlog dlq list` has those that were kept.",
     ),
