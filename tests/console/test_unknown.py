@@ -23,7 +23,7 @@ from flowlog.console import activities, sample
 from flowlog.console.api import groups as group_routes
 from flowlog.console.api.apps import show_app
 from flowlog.console.api.brokers import list_brokers
-from flowlog.console.api.home import _of_workers, home
+from flowlog.console.api.home import _of_groups, _of_workers, home
 from flowlog.console.api.letters import list_letters
 from flowlog.console.api.topics import show_topic
 from flowlog.console.context import Context
@@ -79,6 +79,21 @@ def test_a_lag_that_lacks_a_partition_is_unknown(cluster):
     group = partial.sampler.latest().groups["shop"]
     assert group.lag() == group.lag("orders") == Lag()
     assert [home(one)["knows_lags"] for one in (whole, partial)] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("lags", "detail"),
+    [
+        ({Partition("orders", 0): Unread(3, 1.0, False, 9)}, "There are 3 unread records."),
+        ({Partition("orders", 0): Unread(0, 0.0, False, 9)}, "There are 0 unread records."),
+        ({}, "Its lag is not known."),
+    ],
+)
+def test_a_stopped_app_is_a_problem_whatever_its_lag(cluster, lags, detail):
+    taken = looking_at(cluster).sampler.latest()
+    groups = {"shop": replace(taken.groups["shop"], lags=lags)}
+    [found] = _of_groups(replace(taken, groups=groups), groups)
+    assert (found.text, found.detail) == ("The app shop is stopped", f"It has no worker. {detail}")
 
 
 def test_the_lag_of_a_group_that_has_never_committed_is_unknown():

@@ -161,6 +161,8 @@ def _of_groups(sample: Sample, apps: Mapping[str, GroupSample]) -> Iterator[Find
             continue
         noun, page = ("The app", "apps") if name in apps else ("The group", "groups")
         waiting = f"There {_are(records or 0, 'unread record')}."
+        if records is None:
+            waiting = "Its lag is not known."
         if deleted:
             text = f"{noun} {name} has missed {plural(deleted, 'record')}"
             topics = sorted({part.topic for part, unread in group.lags.items() if unread.deleted})
@@ -169,8 +171,9 @@ def _of_groups(sample: Sample, apps: Mapping[str, GroupSample]) -> Iterator[Find
             yield Finding(severity, text, detail, page, name)
         if in_calls := group.waiting_count():
             waiting += f" There {_are(in_calls, 'record')} waiting for calls."
-        if name in apps and not group.has_members and (records or in_calls):
-            yield Finding("warning", f"{noun} {name} has no worker", waiting, page, name)
+        if name in apps and not group.has_members:
+            detail = f"It has no worker. {waiting}"
+            yield Finding("warning", f"{noun} {name} is stopped", detail, page, name)
         elif group.has_members and seconds is not None and seconds >= BEHIND_S:
             text = f"{noun} {name} is {seconds / 60:,.0f} min behind"
             yield Finding("warning", text, waiting, page, name)
