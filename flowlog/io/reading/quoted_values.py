@@ -13,13 +13,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cache, cached_property, lru_cache
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
 from flowlog.base.logs import shortened
 from flowlog.errors import FlowlogError
-from flowlog.schema.model import SCALAR_CLASSES, DataField, DataType
+from flowlog.schema.model import SCALAR_CLASSES, DataField, DataType, Kind
 from flowlog.schema.spellings import MISSING, REMEMBERED_TEXTS
 from flowlog.schema.text_reading import Conventions, Option, TextReader, TwoMeaningsError
 
@@ -148,7 +148,7 @@ class _Column:
         is_lax: bool,
     ) -> None:
         self._place, self._conventions, self._texts = place, conventions, texts
-        own_class: Any = {**SCALAR_CLASSES, "number": float}[place.kind]
+        own_class: Any = float if place.kind == "number" else SCALAR_CLASSES[cast(Kind, place.kind)]
         self._decode = msgspec.json.Decoder(own_class, strict=not is_lax).decode
         # JSON's own numbers have a decimal point.
         self.reader = TextReader(conventions, cache(self._fitting), prefers_point=True)
