@@ -21,7 +21,7 @@ from flowlog.streams.topology.graph.names import checked_name
 from flowlog.streams.topology.graph.nodes import Node, OperatorNode, StoreNode
 from flowlog.streams.topology.graph.nodes.base import ViewPart
 from flowlog.streams.topology.graph.nodes.sources import source_topics
-from flowlog.streams.topology.graph.topics import without_local_times
+from flowlog.streams.topology.graph.time_readers import without_local_times
 from flowlog.streams.topology.upkeep.failed_rows import is_packed_row
 
 from .building import clock, over, table_over, time_joins, unnest  # noqa: F401  # They add steps.

@@ -15,7 +15,7 @@ from flowlog.streams.api.app_core import AppCore
 from flowlog.streams.api.event_sourcing import states_of
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rows_of
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
-from flowlog.streams.topology.graph.topics import ts_as_written
+from flowlog.streams.topology.graph.time_readers import ts_as_written
 from flowlog.streams.topology.graph.walks import in_order, reachable
 
 from .expressions import DeclaredColumn, SqlType, UnsupportedSqlError, columns_of

@@ -36,12 +36,9 @@ from flowlog.streams.topology.graph.nodes import (
     TableSourceNode,
 )
 from flowlog.streams.topology.graph.resources import DeclaredResource
+from flowlog.streams.topology.graph.time_readers import timestamp_reader
 from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
-from flowlog.streams.topology.graph.topics import (
-    TopicPattern,
-    checked_partitioner,
-    timestamp_reader,
-)
+from flowlog.streams.topology.graph.topics import TopicPattern, checked_partitioner
 from flowlog.streams.topology.graph.unimported import UnimportedSteps
 from flowlog.streams.topology.passes.compilation import Root
 from flowlog.streams.topology.topology import Topology

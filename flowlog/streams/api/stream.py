@@ -36,7 +36,8 @@ from flowlog.streams.topology.graph.nodes import (
     SourceNode,
     StoreNode,
 )
-from flowlog.streams.topology.graph.topics import Partitioner, TimestampOf
+from flowlog.streams.topology.graph.time_readers import TimestampOf
+from flowlog.streams.topology.graph.topics import Partitioner
 from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind

@@ -12,7 +12,7 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams import records
 from flowlog.streams.topology.graph.names import checked_name
-from flowlog.streams.topology.graph.topics import timestamp_reader
+from flowlog.streams.topology.graph.time_readers import timestamp_reader
 
 AT = datetime.fromtimestamp(12.345, UTC)
 

@@ -31,7 +31,7 @@ from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.topology.code.batch_plan import BatchPlan, BatchStep
 from flowlog.streams.topology.graph.nodes import Node, OperatorNode
-from flowlog.streams.topology.graph.topics import declared_ts, times_ms_of
+from flowlog.streams.topology.graph.time_readers import declared_ts, times_ms_of
 
 if TYPE_CHECKING:
     from .pipeline import Pipeline

@@ -11,7 +11,8 @@ from typing import Any
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.graph.nodes import Node, SourceNode
-from flowlog.streams.topology.graph.topics import Topic, declared_ts
+from flowlog.streams.topology.graph.time_readers import declared_ts
+from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.graph.walks import leads_to_state
 
 Repartitions = Mapping[Node, Topic[Any, Any]]

@@ -19,7 +19,7 @@ from flowlog.streams.topology.graph.nodes import (
     Node,
     StoreNode,
 )
-from flowlog.streams.topology.graph.topics import before_all_records, ts_as_written
+from flowlog.streams.topology.graph.time_readers import before_all_records, ts_as_written
 from flowlog.streams.topology.topology import SubTopology
 
 KEY_FUNCTION: Final = "key function"

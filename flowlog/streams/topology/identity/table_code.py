@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 from flowlog.streams.topology.analysis.upstream import Upstream, looked_up_by, topics_read_by
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.graph.resources import DeclaredResource, find_resource
-from flowlog.streams.topology.graph.topics import ts_as_written
+from flowlog.streams.topology.graph.time_readers import ts_as_written
 from flowlog.streams.topology.graph.walks import reachable
 from flowlog.streams.topology.topology import Topology, all_steps
 from flowlog.streams.windows.kinds import CustomWindow

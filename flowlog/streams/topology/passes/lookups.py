@@ -18,7 +18,7 @@ from flowlog.streams.topology.graph.nodes import (
     TableSourceNode,
     source_topics,
 )
-from flowlog.streams.topology.graph.topics import before_all_records
+from flowlog.streams.topology.graph.time_readers import before_all_records
 from flowlog.streams.topology.graph.walks import in_order, sorters_before
 
 from .compilation import Compilation
