@@ -12,7 +12,18 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Final, Generic, TypeVar
 
-from flowlog.streams.time_units import time_text, unit_advice
+from flowlog.streams.time_units import (
+    MODERN_MS,
+    UNIT_CHOICES,
+    GivenBy,
+    TimeUnit,
+    is_number,
+    likely_unit,
+    number_to_ms,
+    parse_iso,
+    time_text,
+    unit_advice,
+)
 
 log: Final = logging.getLogger("flowlog.streams")
 
@@ -75,21 +86,20 @@ TIMESTAMP_MAX_MS: Final = 253_402_300_799_999
 """The end of the year 9999: a later time is a mistake, such as a timestamp in microseconds."""
 
 
-def refuse_timestamp(timestamp_ms: int) -> None:
-    """Reject a record whose `ts=` yields an out-of-range timestamp, or one in another unit.
+def refuse_timestamp(timestamp_ms: int, *, given_by: GivenBy = "either") -> None:
+    """Reject a timestamp that is out of range, or in another unit.
 
     Raises:
         ValueError: always.
     """
     if timestamp_ms < 0:
         raise ValueError(f"{time_text(timestamp_ms)} is before 1970, where timestamps begin")
-    raise ValueError(
-        _with_advice(f"{timestamp_ms} is not a timestamp in ms since 1970", timestamp_ms)
-    )
+    problem = f"{timestamp_ms} is not a timestamp in ms since 1970"
+    raise ValueError(_with_advice(problem, timestamp_ms, given_by))
 
 
-def _with_advice(problem: str, value: object) -> str:
-    return f"{problem}; {advice}" if (advice := unit_advice(value)) else problem
+def _with_advice(problem: str, value: object, given_by: GivenBy) -> str:
+    return f"{problem}; {advice}" if (advice := unit_advice(value, given_by=given_by)) else problem
 
 
 def timestamp_ms_of(value: int | datetime) -> int:
@@ -105,28 +115,66 @@ def timestamp_ms_of(value: int | datetime) -> int:
             round(value.timestamp() * 1e6) // 1000
         )  # Rounding up could cross into the next window.
     problem = f"a timestamp is an int (ms) or a datetime, not {type(value).__name__}"
-    raise TypeError(_with_advice(problem, value))
+    raise TypeError(_with_advice(problem, value, "code"))
 
 
-def event_time_ms_of(value: int | datetime) -> int:
-    """Like `timestamp_ms_of`, for what `ts=` has read. It warns once of a time without a zone."""
+def event_time_ms_of(value: int | datetime | str) -> int:
+    """Like `timestamp_ms_of`, for what `ts=` has read, which may also be ISO 8601 text.
+
+    It warns once of a time without a zone.
+
+    Raises:
+        TypeError, ValueError: it is no time, or a number that needs `ts_unit=`.
+    """
     if isinstance(value, int):
         return value
-    if isinstance(value, datetime) and value.tzinfo is None:
-        _warn_of_local_time()
-    return timestamp_ms_of(value)
+    moment = value if isinstance(value, datetime) else _moment_in(value)
+    if moment.tzinfo is None:
+        _warn_of_local_time(is_text=moment is not value)
+    return timestamp_ms_of(moment)
 
 
-def utc_time_ms_of(value: int | datetime) -> int:
+def time_ms_in_unit(unit: TimeUnit, value: Any) -> int:
+    """Like `event_time_ms_of`, for a topic with `ts_unit=`. Only numbers and their digits have a unit.
+
+    Raises:
+        TypeError, ValueError: it is no time, or is far from these years and near them in another unit.
+    """
+    if type(value) is not int and not is_number(value):
+        # A bool would pass for an int of milliseconds.
+        return event_time_ms_of(_moment_in(value) if isinstance(value, bool) else value)
+    time_ms = number_to_ms(value, unit)
+    if time_ms > TIMESTAMP_MAX_MS or (time_ms < MODERN_MS and likely_unit(value)):
+        problem = f'ts= has read {value!r:.80}, which does not fit ts_unit="{unit}"'
+        raise ValueError(_with_advice(problem, value, "ts"))
+    return time_ms
+
+
+def _moment_in(value: object) -> datetime:
+    """The time in ISO 8601 text. For anything else it raises, and says what `ts=` needs."""
+    if isinstance(value, str) and (moment := parse_iso(value)) is not None:
+        return moment
+    error = ValueError if isinstance(value, str) else TypeError
+    if is_number(value):
+        advice = unit_advice(value, given_by="ts") or f"pass {UNIT_CHOICES} with ts="
+        raise error(f"ts= has read {value!r:.80}, a number without a unit; {advice}")
+    raise error(
+        f"ts= has read {value!r:.80}, which is not a datetime, a number, or ISO 8601 text such as"
+        " 2026-01-05T12:00:00Z; for another form, pass a function that returns one of these as ts="
+    )
+
+
+def utc_time_ms_of(value: int | datetime | str) -> int:
     """Like `event_time_ms_of`, for a time that SQL reads too. There a time without a zone is in UTC.
 
     Raises:
         ValueError: it has no zone, and this machine's local time is another.
     """
-    time_ms = event_time_ms_of(value)
-    if isinstance(value, int) or value.tzinfo is not None:
-        return time_ms
-    if time_ms != timestamp_ms_of(value.replace(tzinfo=UTC)):
+    if isinstance(value, int):
+        return value
+    moment = value if isinstance(value, datetime) else _moment_in(value)
+    time_ms = event_time_ms_of(moment)
+    if moment.tzinfo is None and time_ms != timestamp_ms_of(moment.replace(tzinfo=UTC)):
         raise ValueError(
             f"the event time {value} has no zone, so ts= takes it for local time, and a view with"
             " grace= for UTC: send times with a zone, or run the workers with TZ=UTC"
@@ -135,13 +183,15 @@ def utc_time_ms_of(value: int | datetime) -> int:
 
 
 @cache
-def _warn_of_local_time() -> None:
+def _warn_of_local_time(*, is_text: bool) -> None:
     log.warning(
-        "ts= has read a datetime without a time zone, and takes it for this machine's local time"
+        "ts= has read %s without a time zone, and takes it for this machine's local time"
         " (%s). If the producer meant another zone, records fall into the wrong windows; send times"
-        " with a zone, or add it, as in ts=lambda value: value.at.replace(tzinfo=UTC)."
+        " with a zone, or add it, as in ts=lambda value: %s."
         " An app that has windows needs a reset if that changes the times",
+        "text" if is_text else "a datetime",
         datetime.now().astimezone().tzname(),
+        'value["at"] + "Z"' if is_text else "value.at.replace(tzinfo=UTC)",
     )
 
 

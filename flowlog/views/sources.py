@@ -15,7 +15,12 @@ from flowlog.streams.api.app_core import AppCore
 from flowlog.streams.api.event_sourcing import states_of
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rows_of
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
-from flowlog.streams.topology.graph.time_readers import ts_as_written
+from flowlog.streams.topology.graph.time_readers import (
+    TimestampOf,
+    has_unit,
+    other_unit,
+    ts_as_written,
+)
 from flowlog.streams.topology.graph.walks import in_order, reachable
 
 from .expressions import DeclaredColumn, SqlType, UnsupportedSqlError, columns_of
@@ -35,6 +40,7 @@ class Source:
 
     node: gives its step. For a topic or an aggregate, that call may add it to the app.
     time_column: the column that is the event time of a stream; "" if there is none.
+    time_advice: what to do if `ts=` names a column that SQL cannot take for the event time.
     is_time_guessed: nothing declares that column; see `with_guessed_time`.
     key_names: for the table of a view, the columns that its key consists of.
     is_total: it is a view with at most one row.
@@ -48,6 +54,7 @@ class Source:
     key_serde: Serde[Any]
     node: Callable[[], Node]
     time_column: str = ""
+    time_advice: str = ""
     is_time_guessed: bool = False
     key_names: tuple[str, ...] = ()
     is_total: bool = False
@@ -134,12 +141,14 @@ def with_guessed_time(source: Source) -> Source:
     if not readers or all(step.in_view or step.read_topic for step in steps):
         return source
     names = [ts_as_written(reader) for reader in readers]
+    in_ms = [ts_as_written(reader) for reader in readers if not other_unit(reader)]
     fields = [column for column in columns_of(source.declared) if column.attribute]
     moments = [field for field in fields if field.type.kind == "timestamptz"]
     named = [
         field
         for field in fields
-        if field.attribute in names and (field in moments or field.type.is_integer)
+        if (field.attribute in names and field in moments)
+        or (field.attribute in in_ms and field.type.is_integer)
     ]
     if len(candidates := named or moments) != 1:
         return source
@@ -165,8 +174,24 @@ def _of_topic(app: AppCore, name: str) -> Source:
         )
     declared = _declared(name, plain_of(topic.value_serde))
     ts = None if topic.timestamp_of is None else ts_as_written(topic.timestamp_of)
-    time = next((column.name for column in columns_of(declared) if column.attribute == ts), "")
-    return Source(name, False, declared, key_serde, topic._as_node, time)
+    source = Source(name, False, declared, key_serde, topic._as_node)
+    time = next((column for column in columns_of(declared) if column.attribute == ts), None)
+    if time is None:
+        return source
+    if other_unit(topic.timestamp_of) or time.type.kind in ("varchar", "double", "decimal"):
+        return replace(source, time_advice=_time_advice(name, time, topic.timestamp_of))
+    return replace(source, time_column=time.name)
+
+
+def _time_advice(topic: str, time: DeclaredColumn, reader: TimestampOf | None) -> str:
+    """Views would take any integer for milliseconds, and cannot bound text or floats."""
+    cure = "read a step whose results have that time as a datetime field"
+    if not has_unit(reader):
+        cure = f"if it is ISO 8601 text, declare it as a datetime and use no cast, or else {cure}"
+    return (
+        f"SQL cannot go by {time.name} of {topic}, which is neither a datetime nor an int of"
+        f" milliseconds: {cure}"
+    )
 
 
 def _of_step(node: Node) -> Source:

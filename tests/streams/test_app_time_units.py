@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import Any
 
@@ -22,9 +23,9 @@ class Event:
     at: int
 
 
-def counting(value: Any = dict, **options: Any) -> tuple[fl.App, Any]:
+def counting(value: Any = dict, ts_unit: Any = None, **options: Any) -> tuple[fl.App, Any]:
     app = fl.App("site", **options)
-    events = app.topic("events", value=value, ts="at")
+    events = app.topic("events", value=value, ts="at", ts_unit=ts_unit)
     return app, events.count(name="minutes", window=fl.tumbling("1m"))
 
 
@@ -36,8 +37,29 @@ def test_another_unit_is_an_error_that_names_it_and_a_fix_that_works(
     app, _ = counting()
     with app.test() as t, pytest.raises(ProcessingError, match=f"looks like {unit}") as raised:
         t.send("events", {"at": form(at)}, key="k")
-    fix = str(raised.value.__cause__).partition("as in ")[2]
-    assert eval(fix, {"time": form(at)}) in (NOW, at * 1000)
+    [advised] = re.findall(r'ts_unit="(\w+)"', str(raised.value))
+    app, minutes = counting(ts_unit=advised)
+    with app.test() as t:
+        t.send("events", {"at": form(at)}, key="k")
+        assert t.windows(minutes, "k")[0].start in (NOW, at * 1000)
+
+
+@pytest.mark.parametrize("form", [int, float, str])
+@pytest.mark.parametrize(("unit", "at"), UNITS)
+def test_a_step_is_told_a_conversion_that_works(unit: str, at: int, form: Any) -> None:
+    app = fl.App("site")
+
+    @app.stream(app.topic("events", value=dict))
+    def timed(event: dict) -> fl.Rec[str, int]:
+        return fl.rec(1, key="k", timestamp=event["at"])
+
+    timed.count(name="minutes", window=fl.tumbling("1m"))
+    with (
+        app.test() as t,
+        pytest.raises(ProcessingError, match=f"timed.*looks like {unit}") as raised,
+    ):
+        t.send("events", {"at": form(at)})
+    assert eval(str(raised.value.__cause__).partition("as in ")[2], {"time": form(at)}) == NOW
 
 
 def test_every_record_in_seconds_is_a_dead_letter_if_the_app_says_so() -> None:
@@ -49,19 +71,6 @@ def test_every_record_in_seconds_is_a_dead_letter_if_the_app_says_so() -> None:
 
 
 @pytest.mark.parametrize(("unit", "at"), UNITS)
-def test_a_step_that_sets_another_unit_fails(unit: str, at: int) -> None:
-    app = fl.App("site")
-
-    @app.stream(app.topic("events", value=int))
-    def timed(at: int) -> fl.Rec[str, int]:
-        return fl.rec(1, key="k", timestamp=at)
-
-    timed.count(name="minutes", window=fl.tumbling("1m"))
-    with app.test() as t, pytest.raises(ProcessingError, match=f"timed.*looks like {unit}"):
-        t.send("events", at)
-
-
-@pytest.mark.parametrize(("unit", "at"), UNITS)
 def test_a_timer_in_another_unit_is_refused(unit: str, at: int) -> None:
     app = fl.App("site")
 
@@ -70,18 +79,22 @@ def test_a_timer_in_another_unit_is_refused(unit: str, at: int) -> None:
         ctx.timer("due", at=at)
 
     remind.on_timer("due")(lambda: None)
-    with app.test() as t, pytest.raises(ProcessingError, match=f"looks like {unit}"):
+    with app.test() as t, pytest.raises(ProcessingError, match=f"looks like {unit} \\S+ convert"):
         t.send("events", at, key="k")
 
 
-def test_a_float_field_is_refused_with_the_conversion() -> None:
+def test_a_float_field_is_refused_until_it_has_a_unit() -> None:
     @dataclass
     class Measured:
         at: float
 
     with pytest.raises(ConfigError) as raised:
         counting(Measured)
-    assert "for seconds" in raised.value.hint
+    assert 'ts_unit="s" for seconds' in raised.value.hint
+    app, minutes = counting(Measured, ts_unit="s")
+    with app.test() as t:
+        t.send("events", Measured(NOW / 1000), key="k")
+        assert t.windows(minutes, "k")[0].start == NOW
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,7 @@ from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.formats.binding import key_serde_in, value_serde_in
 from flowlog.streams.serdes.formats.link import RegistryLink
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rewriter_of, rows_of
+from flowlog.streams.time_units import TimeUnit
 from flowlog.streams.topology.compile import compile_topology
 from flowlog.streams.topology.graph.connectors import DeclaredConnector
 from flowlog.streams.topology.graph.function_checks import require_result_class
@@ -152,7 +153,8 @@ class AppCore:
         name: str,
         *,
         value: type[V] | Serde[V],
-        ts: str | Callable[[V], int | datetime] | None = None,
+        ts: str | Callable[[V], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         partitioner: Callable[[str, V, int], int] | None = None,
@@ -164,7 +166,8 @@ class AppCore:
         *,
         key: type[K] | Serde[K],
         value: type[V] | Serde[V],
-        ts: str | Callable[[V], int | datetime] | None = None,
+        ts: str | Callable[[V], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         partitioner: Callable[[K, V, int], int] | None = None,
@@ -176,7 +179,8 @@ class AppCore:
         name: str,
         *,
         value: UnionType,
-        ts: str | Callable[[Any], int | datetime] | None = None,
+        ts: str | Callable[[Any], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         partitioner: Callable[[str, Any, int], int] | None = None,
@@ -188,7 +192,8 @@ class AppCore:
         *,
         key: type[K] | Serde[K],
         value: UnionType,
-        ts: str | Callable[[Any], int | datetime] | None = None,
+        ts: str | Callable[[Any], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         partitioner: Callable[[K, Any, int], int] | None = None,
@@ -199,7 +204,8 @@ class AppCore:
         *,
         key: Any = None,
         value: Any,
-        ts: str | Callable[[Any], int | datetime] | None = None,
+        ts: str | Callable[[Any], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         partitioner: Callable[[Any, Any, int], int] | None = None,
@@ -212,8 +218,10 @@ class AppCore:
             key: the type of the keys; by default they are decoded as text when needed.
             value: the type of the values, which are JSON unless it is text, bytes or a number. Or a
                 format, as `fl.avro(Order)`; keys may have one too.
-            ts: the field of the value, or a function of it, that is the record's time (ms since
-                1970 or a datetime); the record's own timestamp unless given.
+            ts: the field of the value, or a function of it, that is the record's time: a datetime,
+                ISO 8601 text, or a number since 1970. The record's own timestamp unless given.
+            ts_unit: the unit of that number: "s", "ms", "us" or "ns". The number may then also be a
+                float, or digits in text. Without it, the number must be an int of milliseconds.
             partitions: the partition count, if the topic is created.
             config: settings in Kafka's spelling, if the topic is created.
             partitioner: chooses the partition of each record that the app writes there, from its
@@ -233,7 +241,7 @@ class AppCore:
             name,
             key_serde=None if key is None else key_serde_in(name, key, self._registry),
             value_serde=value_serde_in(name, value, self._registry),
-            timestamp_of=timestamp_reader(ts, value),
+            timestamp_of=timestamp_reader(ts, value, ts_unit),
             partitions=partitions,
             config=config,
             partitioner=checked_partitioner(partitioner),
@@ -248,7 +256,8 @@ class AppCore:
         pattern: str | re.Pattern[str],
         *,
         value: type[V] | Serde[V],
-        ts: str | Callable[[V], int | datetime] | None = None,
+        ts: str | Callable[[V], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
     ) -> Stream[str, V]: ...
     @overload
     def topics_matching[K, V](
@@ -257,7 +266,8 @@ class AppCore:
         *,
         key: type[K] | Serde[K],
         value: type[V] | Serde[V],
-        ts: str | Callable[[V], int | datetime] | None = None,
+        ts: str | Callable[[V], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
     ) -> Stream[K, V]: ...
     @overload
     def topics_matching(
@@ -266,7 +276,8 @@ class AppCore:
         *,
         key: Any = None,
         value: UnionType,
-        ts: str | Callable[[Any], int | datetime] | None = None,
+        ts: str | Callable[[Any], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
     ) -> Stream[Any, Any]: ...
     def topics_matching(
         self,
@@ -274,7 +285,8 @@ class AppCore:
         *,
         key: Any = None,
         value: Any,
-        ts: str | Callable[[Any], int | datetime] | None = None,
+        ts: str | Callable[[Any], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
     ) -> Stream[Any, Any]:
         """The records of all topics whose whole name matches a regular expression.
 
@@ -291,7 +303,7 @@ class AppCore:
             pattern,
             key_serde=None if key is None else key_serde_in(str(pattern), key, self._registry),
             value_serde=value_serde_in(str(pattern), value, self._registry),
-            timestamp_of=timestamp_reader(ts, value),
+            timestamp_of=timestamp_reader(ts, value, ts_unit),
             partitions=self.partitions,
         )
         if topic.name in self._patterns:
@@ -314,7 +326,8 @@ class AppCore:
         name: str,
         source: Source[K, V],
         *,
-        ts: str | Callable[[V], int | datetime] | None = None,
+        ts: str | Callable[[V], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         on_error: OnError | None = None,
@@ -325,7 +338,8 @@ class AppCore:
         self,
         name: str,
         *,
-        ts: str | Callable[[Any], int | datetime] | None = None,
+        ts: str | Callable[[Any], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         on_error: OnError | None = None,
@@ -336,7 +350,8 @@ class AppCore:
         name: str,
         source: Source[Any, Any] | None = None,
         *,
-        ts: str | Callable[[Any], int | datetime] | None = None,
+        ts: str | Callable[[Any], float | str | datetime] | None = None,
+        ts_unit: TimeUnit | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
         on_error: OnError | None = None,
@@ -350,7 +365,7 @@ class AppCore:
             imported = app.source("imported", fl.io.files("orders/*.csv", value=Order, key="customer"))
 
         Args:
-            ts, partitions, config: as in `topic`.
+            ts, ts_unit, partitions, config: as in `topic`.
             on_error: for a row that cannot be read; the app's policy unless given.
             history: its records are old, and come in any order. No window closes before the source
                 has ended, and its topic keeps the records for ever.
@@ -358,7 +373,7 @@ class AppCore:
         from .connectors import SourceDecorator
 
         self._check_connector_name(name)
-        decorator = SourceDecorator(self, name, ts, partitions, config, on_error, history)
+        decorator = SourceDecorator(self, name, ts, ts_unit, partitions, config, on_error, history)
         return decorator if source is None else decorator.add(source)
 
     @property

@@ -186,6 +186,7 @@ class TableMethods(AppCore):
         backfill: bool = False,
         drop_empty: bool = False,
         ts: Any = None,
+        ts_unit: Any = None,
     ) -> Any:
         """A topic as a table: `app.table(topic)`; or decorate a fold, or aggregate.
 
@@ -217,16 +218,17 @@ class TableMethods(AppCore):
             partitions: the partition count of the repartition topic that `by` needs.
             backfill: if the table is added to an app that has run, it first reads all earlier records.
             drop_empty: for a regrouped table, delete a group together with its last row.
-            ts: is refused. Give it to `app.topic`, and pass that topic.
+            ts, ts_unit: are refused. Give them to `app.topic`, and pass that topic.
 
         Raises:
             ConfigError: options that do not go together.
         """
-        if ts is not None:
+        if ts is not None or ts_unit is not None:
             topic = repr(source) if isinstance(source, str) else "NAME"
+            time = "ts=..." if ts_unit is None else f"ts=..., ts_unit={ts_unit!r}"
             raise ConfigError(
                 "app.table has no ts=: the event time belongs to the topic",
-                hint=f"write app.table(app.topic({topic}, value=..., ts=...)), or give it to app.source",
+                hint=f"write app.table(app.topic({topic}, value=..., {time})), or give it to app.source",
             )
         if isinstance(source, str) and value is not None:
             if ttl is not None:

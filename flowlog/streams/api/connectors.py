@@ -19,6 +19,7 @@ from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.functions.signatures import caller_locals
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import Rec
+from flowlog.streams.time_units import TimeUnit
 from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource, sink_topic
 from flowlog.streams.topology.graph.names import checked_name
 from flowlog.streams.topology.graph.nodes import StoreNode
@@ -51,7 +52,8 @@ class SourceDecorator:
 
     app: AppCore
     name: str
-    ts: str | Callable[[Any], int | datetime] | None
+    ts: str | Callable[[Any], float | str | datetime] | None
+    ts_unit: TimeUnit | None
     partitions: int | None
     config: Mapping[str, str] | None
     on_error: OnError | None
@@ -94,6 +96,7 @@ class SourceDecorator:
             key=info.key,
             value=info.value,
             ts=self.ts,
+            ts_unit=self.ts_unit,
             partitions=self.partitions,
             config={**_HISTORY_CONFIG, **(self.config or {})} if self.history else self.config,
         )

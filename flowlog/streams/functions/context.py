@@ -325,7 +325,7 @@ class Ctx[K = AnyKey]:
         )
         is_seconds = at_ms < MODERN_MS and is_in_seconds(at_ms, near_ms=now_ms, within_ms=YEAR_MS)
         if is_seconds or not 0 <= at_ms <= TIMESTAMP_MAX_MS:
-            refuse_timestamp(at_ms)
+            refuse_timestamp(at_ms, given_by="code")
         timers.set(key, name, at_ms, to_ms(every or 0, is_per_record=True))
 
     def cancel_timer(self, name: str) -> None:

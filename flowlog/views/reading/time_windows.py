@@ -83,10 +83,11 @@ def _time(rows: Relation, node: Node) -> Expr:
         return cast(time, SqlType("timestamp"))
     if time.type.kind not in ("timestamp", "timestamptz"):
         made = f"epoch_ms({shown(node)})" if time.type.is_integer else f"{shown(node)}::timestamptz"
+        unit = f". For seconds, take to_timestamp({shown(node)})" if time.type.is_integer else ""
         raise UnsupportedSqlError(
             f"windows need a timestamp or a date, and {shown(node)} is {time.type.text()}",
             hint=f"select {made} AS {shown(node.this)} in a WITH step,"
-            f" and give that step to {node.parent.name.upper()}",
+            f" and give that step to {node.parent.name.upper()}{unit}",
             node=node,
         )
     return time

@@ -13,7 +13,7 @@ from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.expressions.tree import Function
 from flowlog.views.hints import JOINS_IN_TIME
 from flowlog.views.over_plan import TableOver
-from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Top, filtered
+from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Scan, Top, filtered
 from flowlog.views.terms import Ref, ref, refs
 from flowlog.views.time_plan import (
     AsOf,
@@ -84,20 +84,26 @@ def with_times(plan: Plan, timing: Timing, shown: Sequence[Column]) -> Plan:
             if isinstance(node, TableOver) and node.input.only_grows:
                 raise UnsupportedSqlError(
                     "this OVER does not go by event time, so grace= has no effect",
-                    hint=f"leave it out, for a table of all records. {_OVER_IN_TIME}; {_DECLARE_TIME}",
+                    hint=f"leave it out, for a table of all records. {_OVER_IN_TIME}; {_time_hint(plan)}",
                     node=node.origin,
                 )
         hint = (
-            f"leave them out, or group by time_bucket() of the event time; {_DECLARE_TIME}."
+            f"leave them out, or group by time_bucket() of the event time; {_time_hint(plan)}."
             f" Windows in a time zone need Python's fl.calendar. {JOINS_IN_TIME}"
         )
         if any(isinstance(node, Repeated) for node in nodes):
-            hint = f"{_HOPS_CLOSE}; {_DECLARE_TIME}"
+            hint = f"{_HOPS_CLOSE}; {_time_hint(plan)}"
         raise UnsupportedSqlError(
             "nothing in it goes by event time, so grace=, late= and idle_close= have no effect",
             hint=hint,
         )
     return _opened(plan) if timing.emit == "update" else plan
+
+
+def _time_hint(plan: Plan) -> str:
+    """How the plan's streams get an event time."""
+    advice = (node.source.time_advice for node in plan.walk() if isinstance(node, Scan))
+    return next(filter(None, advice), _DECLARE_TIME)
 
 
 def _opened(plan: Plan) -> Plan:
@@ -147,7 +153,7 @@ def _check(plan: Over | AsOf, timing: Timing) -> None:
         if not all(side.only_grows and is_time(time, side.time_column) for side, time in sides):
             raise UnsupportedSqlError(
                 "ASOF JOIN needs two streams, and must compare their event times",
-                hint=f"{_DECLARE_TIME}. A table has only its latest rows: declare it with app.topic",
+                hint=f"{_time_hint(plan)}. A table has only its latest rows: declare it with app.topic",
                 node=plan.origin,
             )
     if timing.grace is None:

@@ -561,9 +561,9 @@ class Reading:
     sent: int
 
 
-def readings(ts, value=Reading):
+def readings(ts, value=Reading, ts_unit=None):
     app = fl.App("app")
-    topic = app.topic("readings", value=value, ts=ts)
+    topic = app.topic("readings", value=value, ts=ts, ts_unit=ts_unit)
     topic.by(lambda _: "all", key=str, name="all").count(name="hours", window=fl.tumbling("1h"))
     topic.count(name="total")
     return app.topology()
@@ -583,6 +583,15 @@ def test_a_change_of_event_time_is_a_warning_that_advises_a_reset(before, now, v
     [warning] = doubts(topology, inventory)
     assert warning.startswith("the ts= of readings has changed: hours has")
     assert warning.endswith("Try: flowlog app reset app")
+
+
+@pytest.mark.parametrize(("ts", "value"), [("at", Reading), ("at", dict), (TIMES[3], dict)])
+@pytest.mark.parametrize(("before", "now"), list(product((None, "ms", "s", "ns"), repeat=2)))
+def test_a_change_of_the_unit_is_a_change_of_event_time(before, now, ts, value):
+    inventory = after_running(readings(ts, value, before))
+    warnings = doubts(readings(ts, value, now), inventory)
+    has_changed = (before or "ms") != (now or "ms")
+    assert ["the ts= of readings has changed" in one for one in warnings] == [True] * has_changed
 
 
 def test_a_definition_of_an_earlier_release_says_nothing_about_event_time():

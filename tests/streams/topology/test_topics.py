@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, TypedDict
 
@@ -66,7 +66,7 @@ def test_names_that_kafka_rejects_are_rejected(name: str) -> None:
         checked_name(name, "topic")
 
 
-@pytest.mark.parametrize("value_type", [str, list[int], make_dataclass("Text", [("at", str)])])
+@pytest.mark.parametrize("value_type", [str, list[int]])
 def test_a_field_that_can_never_be_a_time_is_rejected(value_type: Any) -> None:
     with pytest.raises(ConfigError, match="no field 'at'"):
         timestamp_reader("at", value_type)

@@ -31,7 +31,7 @@ from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.topology.code.batch_plan import BatchPlan, BatchStep
 from flowlog.streams.topology.graph.nodes import Node, OperatorNode
-from flowlog.streams.topology.graph.time_readers import declared_ts, times_ms_of
+from flowlog.streams.topology.graph.time_readers import declared_ts, has_unit, times_ms_of
 
 if TYPE_CHECKING:
     from .pipeline import Pipeline
@@ -190,8 +190,10 @@ class ColumnWay(BatchWay):
         fields = {} if plan.read is None else plan.read(values)
         if plan.time is None:
             times = [message.timestamp()[1] for message in messages]
-        elif type((times := plan.time.call(fields, len(values)))[0]) is not int:
-            times = times_ms_of(self._topic.timestamp_of, times)
+        else:
+            read, times = self._topic.timestamp_of, plan.time.call(fields, len(values))
+            if type(times[0]) is not int or has_unit(read):
+                times = times_ms_of(read, times)
         if self._moves_time:
             clocks, earliest_ms = codec.running_max(times, now_ms)
             self._check_times(earliest_ms, clocks[-1])

@@ -108,7 +108,7 @@ class DeclaredSink:
             return written_ms
         time_ms = self.topic.timestamp_of(value)
         if not 0 <= time_ms <= TIMESTAMP_MAX_MS:
-            refuse_timestamp(time_ms)
+            refuse_timestamp(time_ms, given_by="ts")
         return time_ms
 
 

@@ -19,11 +19,17 @@ from flowlog.streams.topology.graph.nodes import (
     Node,
     StoreNode,
 )
-from flowlog.streams.topology.graph.time_readers import before_all_records, ts_as_written
+from flowlog.streams.topology.graph.time_readers import (
+    TimestampOf,
+    before_all_records,
+    other_unit,
+    ts_as_written,
+)
 from flowlog.streams.topology.topology import SubTopology
 
 KEY_FUNCTION: Final = "key function"
 KEY_FIELD: Final = "key field"
+_UNIT_MARK: Final = " in unit "
 
 
 def code_checksums(sub_topology: SubTopology) -> dict[str, list[str]]:
@@ -102,12 +108,17 @@ def row_functions(node: StoreNode) -> dict[str, str]:
 
 
 def time_origins(node: Node) -> dict[str, str]:
-    """For each topic that a step gets records from, the `origin_of` its `ts=`."""
+    """For each topic that a step gets records from, the `origin_of` its `ts=`, with its unit."""
     if (topic := node.read_topic) is None:
         return {name: ts for parent in node.parents for name, ts in time_origins(parent).items()}
     reader = topic.timestamp_of
     written = "" if reader is None or reader is before_all_records else ts_as_written(reader)
-    return {topic.name: origin_of(written)}
+    return {topic.name: origin_of(written) + unit_suffix(reader)}
+
+
+def unit_suffix(reader: TimestampOf | None) -> str:
+    """What `ts_unit=` adds to the description of a `ts=`: nothing for milliseconds."""
+    return f"{_UNIT_MARK}{unit}" if (unit := other_unit(reader)) else ""
 
 
 def topics_with_keys_of(node: Node) -> set[str]:
@@ -131,7 +142,8 @@ def origin_of(choice: object) -> str:
 def is_other_origin(before: str, now: str) -> bool:
     """Whether two results of `origin_of` differ. Functions of two Python versions cannot be compared."""
     has_field = "any:" in (before[:4], now[:4])
-    return before != now if has_field else is_other_code(before, now)
+    has_other_unit = before.partition(_UNIT_MARK)[2] != now.partition(_UNIT_MARK)[2]
+    return before != now if has_field or has_other_unit else is_other_code(before, now)
 
 
 def _user_code(functions: Iterable[object]) -> Iterator[str]:

@@ -22,7 +22,7 @@ from flowlog.streams.topology.graph.walks import reachable
 from flowlog.streams.topology.topology import Topology, all_steps
 from flowlog.streams.windows.kinds import CustomWindow
 
-from .checksums import topics_with_keys_of
+from .checksums import topics_with_keys_of, unit_suffix
 from .used_code.own_code import OwnCode
 from .used_code.search import CodeSearch
 from .used_code.texts import checksum_of
@@ -155,7 +155,7 @@ class _TableSearch:
             for topic in filter(None, (step.read_topic for step in _all_before(steps))):
                 ts = topic.timestamp_of and ts_as_written(topic.timestamp_of)
                 text = ts if isinstance(ts, str) else search.add_given(ts)
-                search.texts[f"the ts= of {topic.name}"].add(text)
+                search.texts[f"the ts= of {topic.name}"].add(text + unit_suffix(topic.timestamp_of))
             search.finish()
         return _checksums(search.texts)
 
