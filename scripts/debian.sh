@@ -14,6 +14,16 @@ unpack_debian() (
   for package in ./*.deb; do dpkg-deb --extract "$package" . && rm "$package"; done
 )
 
+# Also unpacks the libraries that these packages need and this machine lacks.
+unpack_debian_with_libraries() {
+  apt-cache show "$@" 2> /dev/null | grep '^Filename' > /dev/null || apt_as_root update -qq
+  local libraries
+  libraries=$(apt-get install --simulate --no-install-recommends "$@" |
+    awk '$1 == "Inst" && $2 ~ /^lib/ { print $2 }')
+  # shellcheck disable=SC2086  # A word for each library.
+  unpack_debian "$@" $libraries
+}
+
 # conda-forge lacks promtool. Debian's package is only unpacked: installing it would start a service.
 prometheus_and_promtool() {
   if ! { command -v prometheus && command -v promtool; } > /dev/null; then
