@@ -43,7 +43,7 @@ from flowlog.streams.runtime.worker import DEFAULT_STATE_DIR, Worker
 from flowlog.streams.serdes.serde import STR, Serde, plain_of
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.rocks_folders import StoreFolders
-from flowlog.streams.state.store import Store, StorePosition
+from flowlog.streams.state.store import Store
 from flowlog.streams.topology.graph.nodes import KeyNode, Node, SinkNode, StoreNode, TableSourceNode
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.topology import ANY_TIME, Topology, all_steps
@@ -340,7 +340,7 @@ class _ClosedStores:
                 Query(node.name),
                 stores,
             )
-            yield OpenRows(rows, _gap(node, positions.values()))
+            yield OpenRows(rows, _gap(node, stores.values()))
 
 
 def _delete_folder(folder: Path, pid: int) -> None:
@@ -355,11 +355,11 @@ def _changed(node: StoreNode) -> StateError:
     )
 
 
-def _gap(node: StoreNode, positions: Iterable[StorePosition]) -> str:
+def _gap(node: StoreNode, stores: Iterable[Store]) -> str:
     window = node.window or node.window_of_rows
     if window is None:
         return ""
-    since_ms = max((complete_since_ms(window, position) for position in positions), default=0)
+    since_ms = max((complete_since_ms(window, store) for store in stores), default=0)
     if not since_ms:
         return ""
     return (

@@ -50,7 +50,7 @@ from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import Stage, SubTopology, TaskId, Topology
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.windows import kinds
-from flowlog.streams.windows.key_times import KEY_ROWS
+from flowlog.streams.windows.key_times import KEY_ROWS, PARTITION_ROW
 from flowlog.web.server import WebServer
 
 from .data_folder import DataFolder, OpenFolder
@@ -252,7 +252,7 @@ class _ShownStore:
         self._get_stored: Callable[[bytes], bytes | None] = snapshot.get
 
     def get(self, key: bytes) -> bytes | None:
-        if key.startswith(KEY_ROWS):  # Whether a window is closed may go by the time of its key.
+        if key.startswith((KEY_ROWS, PARTITION_ROW)):  # Windows may go by the time of each key.
             return self._get_stored(key)
         return next((value for _, value in self.scan(key, key + b"\0")), None)
 

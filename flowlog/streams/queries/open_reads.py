@@ -101,8 +101,8 @@ class OpenReads:
         with ExitStack() as stack:
             stack.callback(read.snapshot.close)
             rows, has_more = _take(read.rows, query.limit)
-            position, window = read.snapshot.position(), window_of(node)
-            since_ms = 0 if window is None else complete_since_ms(window, position)
+            window = window_of(node)
+            since_ms = 0 if window is None else complete_since_ms(window, read.snapshot)
             if not has_more:
                 return Page(rows, snapshot="held", complete_since_ms=since_ms)
             stack.pop_all()

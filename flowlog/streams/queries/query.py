@@ -213,8 +213,9 @@ def _page_of(
     window = window_of(node)
     if window is None:
         return Page(rows, resume_at)
-    position = store.position()  # after the rows: a commit meanwhile may delete some
-    return Page(rows, resume_at, complete_since_ms=complete_since_ms(window, position))
+    key = query.from_key if query.to_key == query.from_key + b"\0" else None
+    since_ms = complete_since_ms(window, store, key)  # after the rows: a commit may delete some
+    return Page(rows, resume_at, complete_since_ms=since_ms)
 
 
 def scan_rows(

@@ -6,16 +6,44 @@ from contextlib import suppress
 
 from flowlog.base.text_values import format_time
 from flowlog.streams.errors import StateError
-from flowlog.streams.state.store import NOTHING_EXPIRED, StorePosition
-from flowlog.streams.windows.kinds import CustomWindow, HoppingWindow, SpanWindow, WindowKind
+from flowlog.streams.state.store import NOTHING_EXPIRED, StoreReader
+from flowlog.streams.windows.key_times import read_key_time, read_partition_times
+from flowlog.streams.windows.kinds import (
+    CustomWindow,
+    HoppingWindow,
+    SlidingWindow,
+    SpanWindow,
+    WindowKind,
+)
 
 
-def complete_since_ms(window: WindowKind, position: StorePosition) -> int:
-    """The time from which a store has all windows: none that reaches it can have expired."""
+def complete_since_ms(window: WindowKind, store: StoreReader, key: bytes | None = None) -> int:
+    """The time from which a store has all windows, or all of one key: none that reaches it can have expired."""
+    if window.time_per_key:
+        return _complete_for_keys_ms(window, store, key)
+    position = store.position()
     if position.expiry_ms == NOTHING_EXPIRED:
         return 0
     # A standby's stream time does not follow its changelog.
-    expired_ms = max(position.stream_time_ms, position.expiry_ms or 0) - window.retention_ms
+    time_ms = max(position.stream_time_ms, position.expiry_ms or 0)
+    return _end_of_expired_ms(window, time_ms - window.retention_ms)
+
+
+def _complete_for_keys_ms(window: WindowKind, store: StoreReader, key: bytes | None) -> int:
+    """Such a store records how far it has removed windows, and each key expires only its own."""
+    removed = read_partition_times(store)
+    latest_ms = removed.removed_ms - 1
+    if key is not None:
+        time = read_key_time(store, key)
+        expired_ms = -1 if time is None else time.latest_ms - window.retention_ms
+        latest_ms = min(latest_ms, max(expired_ms, removed.forgotten_ms - 1))
+    if isinstance(window, SpanWindow) and latest_ms >= 0:
+        return latest_ms + 1 + (window.size_ms if isinstance(window, SlidingWindow) else 0)
+    return _end_of_expired_ms(window, latest_ms)
+
+
+def _end_of_expired_ms(window: WindowKind, expired_ms: int) -> int:
+    """The end of the last window whose retention counts from this time or an earlier one."""
     if expired_ms < 0:
         return 0
     if isinstance(window, SpanWindow):

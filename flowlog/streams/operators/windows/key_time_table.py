@@ -250,7 +250,10 @@ class KeyTimeTable(Operator):
         changelog_key = self._layout.changelog_key
         flushed.changes += folded.changes + own.changes
         flushed.changelog += folded.changelog
-        flushed.changelog += [(changelog_key(row[0]), row[1], row[2]) for row in own.changelog]
+        flushed.changelog += [
+            (changelog_key(row_key), *row[1:])
+            for (row_key, _), row in zip(own.changes, own.changelog, strict=True)
+        ]
         self._busy = set()
         return flushed
 

@@ -510,7 +510,7 @@ class Pipeline:
             inputs,
             number,
             has_open_calls=self.calls.has_records and self.may_run,
-            time_ms=stage.expiry_ms(self.stream_time_ms),
+            time_ms=self._expiry_ms(stage),
         )
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
@@ -535,10 +535,13 @@ class Pipeline:
         end_ms = None
         if stage.end_ms is not None:  # The end of the input does not move the time of retention.
             end_ms = time_ms
-            time_ms = stage.expiry_ms(self.step_times.time_of(stage.node, self.stream_time_ms))
+            time_ms = self._expiry_ms(stage)
         self.store_writer.write(
             stage.node.name, inputs, commit_number, stream_time_ms=time_ms, end_ms=end_ms
         )
+
+    def _expiry_ms(self, stage: OperatorStage) -> int:
+        return stage.expiry_ms(self.step_times.time_of(stage.node, self.stream_time_ms))
 
     def _shrink(self) -> None:
         """Ask for a commit, at which a stage gives cached rows back to the memory budget."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.durations import to_text
@@ -139,11 +139,11 @@ class UnitCheck:
             ValueError: it is no time, or the stream's times are in seconds.
         """
         if time_ms > TIMESTAMP_MAX_MS or (time_ms < 0 and not self._is_step):
-            refuse_timestamp(time_ms)
+            refuse_timestamp(time_ms, given_by=self._given_by)
         message = source_message(message)
         written_ms = self._task.wall_clock() if message is None else message.timestamp()[1]
         if self._is_needed and self._begins_in_seconds(time_ms, written_ms):
-            refuse_timestamp(time_ms)
+            refuse_timestamp(time_ms, given_by=self._given_by)
         self.floor_ms = 0
         is_odd = is_in_seconds(time_ms, near_ms=written_ms, within_ms=YEAR_MS)
         if is_odd or (written_ms >= MODERN_MS and not self._rules.is_test):
@@ -155,8 +155,13 @@ class UnitCheck:
                 time_ms,
                 time_text(time_ms),
                 time_text(written_ms),
-                unit_advice(time_ms) or "is a clock not set, or is it not in ms since 1970?",
+                unit_advice(time_ms, given_by=self._given_by)
+                or "is a clock not set, or is it not in ms since 1970?",
             )
+
+    @property
+    def _given_by(self) -> Literal["code", "ts"]:
+        return "code" if self._is_step else "ts"
 
     def _begins_in_seconds(self, time_ms: int, written_ms: int) -> bool:
         """Whether a stream's first time seems to be in seconds.

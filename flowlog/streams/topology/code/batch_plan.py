@@ -27,7 +27,7 @@ from flowlog.streams.serdes.field_reader import field_reader
 from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.serdes.typed_json import json_serde, may_hold_datetimes
 from flowlog.streams.topology.graph.nodes import Node, OperatorNode, StoreNode
-from flowlog.streams.topology.graph.topics import declared_ts
+from flowlog.streams.topology.graph.time_readers import declared_ts
 from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.topology import Repartition, Source, SubTopology, Topology
 

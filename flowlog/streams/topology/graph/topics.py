@@ -14,8 +14,6 @@ from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.serdes.subclass_fields import SubclassWatch
 
 from .time_readers import TimestampOf
-from .time_readers import before_all_records as before_all_records
-from .time_readers import declared_ts as declared_ts
 
 Partitioner = Callable[[Any, Any, int], int]
 

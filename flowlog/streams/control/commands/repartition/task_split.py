@@ -130,7 +130,7 @@ class TaskSplit:
         for node in sub_topology.stores:
             changelog = Partition(self._topology.changelog_of(node), number)
             # A standby learns only from this which windows may have expired.
-            headers = [expiry_header(max(0, position.stream_time_ms))] if node.window else None
+            headers = [expiry_header(max(0, position.time_of(node.name)))] if node.window else None
             self._transaction.write(
                 changelog, (INPUTS_KEY, encode_inputs(inputs), 0, headers, None)
             )
