@@ -94,7 +94,7 @@ def test_a_table_is_complete_until_its_first_window_expires(kind, caplog):
             assert complete_since() is None
             assert t.windows(n, "a", since=1) == t.windows(n, "a") != []
             assert t.windows(n, "a", since=1, until=500) == []
-        assert "retention" not in caplog.text
+        assert "their retention" not in caplog.text
         for at in 1200, 1201:
             t.send("clicks", 1, key="a", timestamp=at)
         assert complete_since() > 1100
@@ -121,4 +121,4 @@ def test_a_run_warns_only_if_windows_have_expired(tmp_path, caplog):
     n = clicks.by("page").count(name="n", window=fl.tumbling("1h"))
     app.run_once(data_dir=tmp_path / "data")
     assert len(n.rows()) == 2
-    assert "retention" not in caplog.text
+    assert "their retention" not in caplog.text

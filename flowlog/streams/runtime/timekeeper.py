@@ -66,7 +66,8 @@ class Timekeeper:
                 task.progress.stop(guard.drain_request)
             if guard.drain_request and not (task.state.is_waiting or task.shares.holds_handover):
                 with self._steps.calling(task):
-                    owes_windows = task.key_times is not None and task.key_times.owes_records
+                    # Only a flush shows whether the keys of its last records must still move.
+                    owes_windows = task.key_times is not None and not task.has_committed_all
                     if guard.hand_over(task) and not owes_windows:
                         task.progress.finish(guard.drain_request, now_s)
 

@@ -238,7 +238,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     sent: the highest timestamps that it has sent to repartition topics.
     channels: those that it writes to the gather topic; see `passes/gathering.py`.
     first_times: of streams that have had only one record, far in the future; see `Horizon`.
-    retimed: by step; see `StepTimes`.
+    retimed, unused: by step, and the steps without a record so far; see `StepTimes`.
     stores: the names of its tables.
     definition: the id of the app's `Definition`; "" if it has none. A commit of b95a1ce7 has its task's
         part of the definition instead.
@@ -301,6 +301,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     join_hold: tuple[int, int] | None = msgspec.field(default=None, name="jh")
     first_times: dict[str, int] = msgspec.field(default_factory=dict, name="ft")
     retimed: dict[str, Retimed] = msgspec.field(default_factory=dict, name="rt")
+    unused: tuple[str, ...] = msgspec.field(default=(), name="un")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     definition: str | Definition = msgspec.field(default="", name="df")
     own_inputs: tuple[str, ...] = msgspec.field(default=(), name="o")

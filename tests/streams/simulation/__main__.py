@@ -9,7 +9,8 @@ rebuild, the order after `by`, and the row of any join without `history=`. Rando
 planted bugs that trust outdated marks, so the tests find these by stalling a task.
 
 With --lagging the producers lag, pause and load files too, and a model says which records may be late.
-A third of those seeds have useless records, rare topics, outages and slow calls; see `silences`.
+Some of those seeds have steps that set times, and aborted transactions. A quarter have useless records, rare
+topics, outages and slow calls (`silences`), and a quarter have windows with a time for each key (`key_times`).
 
 With --cuts the cluster has a network, with black holes, one-way cuts and hosts that vanish; see `cuts`.
 

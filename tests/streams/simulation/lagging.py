@@ -14,6 +14,7 @@ from typing import ClassVar, NamedTuple
 
 import flowlog as fl
 from flowlog.streams.partitioner import partition_of
+from flowlog.streams.transports.memory.log import Transaction
 from flowlog.testing.workers import WorkerSimulation
 from tests.streams.accepted_apps import Warnings, accepted_app
 from tests.streams.random_apps import (
@@ -27,7 +28,7 @@ from tests.streams.random_apps import (
     by_key,
     spans,
 )
-from tests.streams.simulation import runs, silences
+from tests.streams.simulation import key_times, runs, silences
 
 WAITS_S = 1, 2, 4
 SPAN_MS = 300
@@ -172,9 +173,13 @@ class Event:
 
 
 class TracedApp:
-    """Two topics, some `by` steps, and one step that goes by time. Each id stands for one record."""
+    """Two topics, some `by` steps, and one step that goes by time. Each id stands for one record.
 
-    def __init__(self, pick):
+    dated_at: where a step gives the records their times, which are earlier than the moments at which
+        they were written. With "", `ts=` reads them.
+    """
+
+    def __init__(self, pick, dated_at=""):
         self.partitions, self.wait_s = pick.choice((1, 2, 3)), pick.choice(WAITS_S)
         self.grace_ms, self.kind = pick.choice((0, 30)), pick.choice(list(self.STEPS))
         self.app = fl.App("traced", partitions=self.partitions, wait=f"{self.wait_s}s")
@@ -183,9 +188,14 @@ class TracedApp:
         self.hops = [pick.choice((0, 0, 1, 2)) for _ in range(3)]
         if self.kind == "join":  # Both sides need the same keys.
             self.hops = [1 + self.hops[0] % 2, 1, 0] if any(self.hops[:2]) else [0, 0, 0]
-        sides = [self.app.topic(name, key=str, value=Event, ts="at") for name in "ab"]
+        self.dated_at = {"view": "", "join": dated_at and "sides"}.get(self.kind, dated_at)
+        ts = None if self.dated_at else "at"
+        sides = [
+            self._dated(self.app.topic(name, key=str, value=Event, ts=ts), name, "topics")
+            for name in "ab"
+        ]
         self.sides = [
-            self._moved(one, name, n)
+            self._dated(self._moved(one, name, n), name, "sides")
             for one, name, n in zip(sides, "ab", self.hops[:2], strict=True)
         ]
         self.STEPS[self.kind](self).to(self.app.topic("out", value=list[int]))
@@ -197,7 +207,17 @@ class TracedApp:
         ]
 
     def __str__(self):
-        return f"{self.kind}, grace {self.grace_ms}, wait {self.wait_s}, {self.partitions} partitions, hops {self.hops}"
+        return f"{self.kind}, grace {self.grace_ms}, wait {self.wait_s}, {self.partitions} partitions, hops {self.hops}, dated at {self.dated_at!r}"
+
+    def _dated(self, stream, name, place):
+        def dated(event: Event) -> Event:
+            return fl.rec(event, timestamp=event.at)
+
+        return (
+            self.app.stream(stream, name=f"{name}-dated")(dated)
+            if place == self.dated_at
+            else stream
+        )
 
     def _moved(self, stream, name, hop_count):
         """The last `by` gives a record the key that it came with."""
@@ -212,7 +232,8 @@ class TracedApp:
         return stream
 
     def _merged(self):
-        return self._moved(self.sides[0].merge(self.sides[1]), "m", self.hops[2])
+        merged = self._dated(self.sides[0].merge(self.sides[1]), "m", "merge")
+        return self._dated(self._moved(merged, "m", self.hops[2]), "m", "end")
 
     def _windows(self, window):
         agg = fl.agg(ids=fl.collect("id"))
@@ -262,11 +283,28 @@ class TracedApp:
         "view": view,
     }
 
-    def write(self, simulation, one):
+    def write(self, simulation, one, transaction=None):
         key = heartbeat_key(one.partition, self.partitions)
         _, _, key, id_ = one.record or (0, "", key, ~HEARTBEATS.index(key))
         value = json.dumps({"id": id_, "at": one.time_ms, "bit": 1 << id_ - 1 if id_ > 0 else 0})
-        simulation.write(one.topic, (key.encode(), value.encode(), one.time_ms, None, None))
+        time_ms = simulation.cluster.clock.now_ms() if self.dated_at else one.time_ms
+        row = key.encode(), value.encode(), time_ms, None, None
+        simulation.cluster.write(one.topic, row, transaction=transaction)
+
+    def abort_some(self, simulation, pick, duration_s):
+        """Plan transactions that are aborted. Their records would make all others late."""
+
+        def begin(topic, partition, open_s):
+            transaction = Transaction(simulation.cluster.clock.now_s)
+            self.write(simulation, Write(0, topic, partition, END_MS, None), transaction)
+            end = partial(simulation.cluster.end_transaction, transaction, is_aborted=True)
+            simulation.plan(open_s, end)
+
+        for _ in range(pick.choice((0, 3, 20))):
+            part = pick.choice("ab"), pick.randrange(self.partitions)
+            simulation.plan(
+                pick.uniform(0, duration_s), partial(begin, *part, pick.uniform(0, 1.5))
+            )
 
     def read(self, simulation):
         """The results, each as sorted ids, and the ids of the late records."""
@@ -319,7 +357,8 @@ def _key_of(event, shift):
 
 def run_traced(seed, fault_seed):
     """No record is lost but those that the rule allows to be late, and these are in the late topic."""
-    app = TracedApp(random.Random(seed))
+    more = random.Random(f"more {seed}")
+    app = TracedApp(random.Random(seed), more.choice(("", "", "topics", "sides", "merge", "end")))
     with Warnings() as warnings, closing(WorkerSimulation(app.app, fault_seed)) as simulation:
         pick = simulation.random
         writes = schedule(
@@ -328,6 +367,7 @@ def run_traced(seed, fault_seed):
         write = partial(app.write, simulation)
         simulation.start_workers(pick.randint(1, 3))
         simulation.settle(pick.choice((0.25, None)))
+        app.abort_some(simulation, more, max(one.at_s for one in writes))
         drive(simulation, writes, write)
         for topic, partition in product("ab", range(app.partitions)):
             write(Write(0, topic, partition, END_MS, None))
@@ -341,7 +381,8 @@ def run_traced(seed, fault_seed):
 
 def run(seed, schedule=0):
     """Another `schedule` gives the same app with other producers, timing and faults."""
-    return (run_random, run_traced, silences.run)[seed % 3](seed, seed + (schedule << 32))
+    chosen = key_times.run if seed % 4 == 3 else (run_random, run_traced, silences.run)[seed % 3]
+    return chosen(seed, seed + (schedule << 32))
 
 
 def problem(seed, schedule=0):

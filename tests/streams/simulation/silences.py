@@ -2,7 +2,7 @@
 
 By the rule for time, none of their good records may be late: each producer is heard within the wait,
 keeps its delay, or is held up by the broker or by the app's own step. And while the useless records
-keep coming, all windows must close and the state must shrink.
+and the aborted transactions keep coming, all windows must close and the state must shrink.
 """
 
 import asyncio
@@ -17,6 +17,7 @@ from unittest.mock import patch
 import flowlog as fl
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.memory import worker as memory_worker
+from flowlog.streams.transports.memory.log import Transaction
 from flowlog.streams.transports.memory.readers import MemoryInput
 from flowlog.testing.workers import WorkerSimulation
 from tests.streams.accepted_apps import Warnings
@@ -120,7 +121,7 @@ class LiveApp:
 class Producers:
     """Plans all writes. `good` has the records that must count."""
 
-    def __init__(self, simulation, app):
+    def __init__(self, simulation, app, *, has_aborts):
         self._simulation, self._app, self._pick = simulation, app, simulation.random
         self._clock = simulation.cluster.clock
         self._start_s, self._start_ms = self._clock.now_s, self._clock.now_ms()
@@ -133,6 +134,8 @@ class Producers:
             # Without `by`, each task needs a partition that moves its time.
             is_leading = part[0] == "a" and not (part[1] and app.has_by)
             habit = "leads" if is_leading else self._pick.choice(HABITS)
+            if has_aborts and habit in ("useless", "empty"):
+                habit = "aborts"
             simulation.note(f"{part}: {habit}")
             self._plan(part, habit)
         simulation.note(f"the broker is away from {self._outage_s:.1f} to {self._back_s:.1f} s")
@@ -152,26 +155,33 @@ class Producers:
                 self._pick.uniform(1.2, 2) * WAIT_S,
                 self._pick.uniform(0, 0.7) * WAIT_S,
             )
-        end_s = INPUT_S + CLOSING_MAX_S if habit in ("leads", "useless") else INPUT_S
+        end_s = INPUT_S + CLOSING_MAX_S if habit in ("leads", "useless", "aborts") else INPUT_S
         for number in range(int(end_s / gap_s) + 1):
             at_s = number * gap_s
             event = Event(0, self._start_ms + round((at_s - delay_s) * 1000))
+            is_aborted = habit == "aborts" and number > 0
             if habit == "useless" and number:
                 event.at = self._pick.choice(
                     ("no time", event.at + YEAR_MS, event.at - 20 * YEAR_MS)
                 )
-            elif at_s < INPUT_S:
+            elif at_s < INPUT_S and not is_aborted:
                 event.id = len(self.good) + 1
                 self.good.append((*part, event))
             if self._outage_s <= at_s and self._outage_s < self._back_s:
                 at_s = max(at_s, self._back_s + self._reconnect_s[part])
-            self._simulation.plan(at_s, partial(self._write, part, event))
+            self._simulation.plan(at_s, partial(self._write, part, event, is_aborted))
 
-    def _write(self, part, event):
+    def _write(self, part, event, is_aborted):
         keys = (b"%d" % number for number in count())
         key = next(key for key in keys if partition_of(key, self._app.partitions) == part[1])
         row = key, json.dumps(vars(event)).encode(), self._clock.now_ms(), None, None
-        self._simulation.write(part[0], row)
+        if not is_aborted:
+            self._simulation.write(part[0], row)
+            return
+        cluster, transaction = self._simulation.cluster, Transaction(self._clock.now_s)
+        cluster.write(part[0], row, transaction=transaction)
+        abort = partial(cluster.end_transaction, transaction, is_aborted=True)
+        self._simulation.plan(self._pick.uniform(0, 2 * BUSY_GAP_S), abort)
 
 
 @contextmanager
@@ -216,7 +226,7 @@ def problems(simulation, app, producers):
 def run(seed, fault_seed):
     app = LiveApp(random.Random(seed))
     with Warnings() as warnings, closing(WorkerSimulation(app.app, fault_seed)) as simulation:
-        producers = Producers(simulation, app)
+        producers = Producers(simulation, app, has_aborts=seed % 4 == 1)
         with outages_and_slow_calls(simulation, app, producers):
             simulation.start_workers(simulation.random.randint(1, 2))
             if fault_count := simulation.random.choice((0, 1, 3)):

@@ -276,6 +276,10 @@ class TaskResync:
         if self._scratch is None or earlier is None or not earlier.is_comparable:
             return True
         before = self._scratch.get(self._node.layout.emitted_key(row_key))
+        if before is None and self._node.time.is_per_key and rows.may_have_expired(row_key):
+            return (
+                False  # Such windows are removed in rounds, and the earlier version's came first.
+            )
         state = (
             stored[TIMESTAMP_BYTES:] if self._node.folding else self._node.stored_value(stored)[1]
         )

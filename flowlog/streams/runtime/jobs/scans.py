@@ -91,4 +91,6 @@ class StoredRows:
     def may_have_expired(self, at: bytes) -> bool:
         """Whether the table may have forgotten a row with this key, without a delete."""
         expiry = self._layout.main.expiry
-        return isinstance(expiry, Retention) and expiry.may_have_expired(at, self.time_ms)
+        if not isinstance(expiry, Retention):
+            return False
+        return expiry.may_have_expired(at, self._node.expiry_time_ms(self._store, at, self.time_ms))

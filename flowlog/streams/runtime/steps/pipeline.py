@@ -42,7 +42,7 @@ from flowlog.streams.runtime.results.unreported import Unreported
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.positions import OpenCalls, Retimed
+from flowlog.streams.stored.positions import OpenCalls, TaskPosition
 from flowlog.streams.topology.analysis.delays import outlasts_silence
 from flowlog.streams.topology.code.batch_plan import plan_batches
 from flowlog.streams.topology.graph.nodes import GlobalTableNode, MapNode, Node, OperatorNode
@@ -124,11 +124,10 @@ class Pipeline:
         *,
         stores: Mapping[str, Store],
         owner: Owner,
-        stream_time_ms: int,
+        last: TaskPosition,
         open_calls: Mapping[str, OpenCalls],
-        retimed: Mapping[str, Retimed],
     ) -> None:
-        """`open_calls` and `retimed` are by step, as the last commit has stored them."""
+        """`open_calls`: by step, the waiting records that the `last` commit has stored."""
         topology = around.topology
         self._around = around
         self.owner = owner
@@ -138,7 +137,7 @@ class Pipeline:
         self.id = TaskId(sub_topology.number, partition)
         self.stores = stores
         self.wall_clock = around.wall_clock
-        self.stream_time_ms = stream_time_ms
+        self.stream_time_ms = last.stream_time_ms
         """Records advance it. The task may too."""
         self.tally = Tally()
         """What it has counted since the last commit."""
@@ -165,7 +164,7 @@ class Pipeline:
         self.step_times = StepTimes(
             sub_topology,
             stores,
-            retimed,
+            last,
             has_one_partition=topology.has_one_partition(sub_topology, around.partition_counts),
             stage_of=self.stage_of,
         )

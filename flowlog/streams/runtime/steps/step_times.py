@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
+from typing import Any
 
 from flowlog.streams.progress.step_time import StepTime
 from flowlog.streams.state.store import Store
@@ -28,12 +29,12 @@ class StepTimes:
         self,
         sub_topology: SubTopology,
         stores: Mapping[str, Store],
-        saved: Mapping[str, Retimed],
+        last: TaskPosition,
         *,
         has_one_partition: bool,
         stage_of: Callable[[StoreNode], OperatorStage],
     ) -> None:
-        """Go on from the last commit, which has `saved`. `stage_of` is called once records flow.
+        """Go on from the `last` commit. `stage_of` is called once records flow.
 
         `has_one_partition`: all the task's records come from one partition of the app's input.
         """
@@ -51,9 +52,9 @@ class StepTimes:
         for step in self._steps.values():
             self._add(sub_topology, step, has_one_partition=has_one_partition)
         timed = {node for nodes in self._timed.values() for node in nodes}
-        self.unused: set[Node] = {node for node in timed if _is_new(node, stores)}
+        self.unused: set[Node] = {node for node in timed if _is_unused(node, stores, last)}
         """The steps that have never had a record."""
-        for name, retimed in saved.items():
+        for name, retimed in last.retimed.items():
             for heir in self._heirs(name, retimed.stores):
                 self.by_step[heir].restore(retimed.state)
                 self.is_on = True
@@ -145,6 +146,10 @@ class StepTimes:
                     time.advance(live.retimed[name].state.time_ms)
         return self.save() != before
 
+    def position_fields(self) -> dict[str, Any]:
+        """What a commit keeps."""
+        return {"retimed": self.save(), "unused": tuple(sorted(node.name for node in self.unused))}
+
     def save(self) -> dict[str, Retimed]:
         """See `TaskPosition.retimed`."""
         return {
@@ -168,9 +173,9 @@ def _functions_in(sub_topology: SubTopology) -> list[Node]:
     return [step for step in in_order(roots) if step in own and step.emits_results]
 
 
-def _is_new(node: Node, stores: Mapping[str, Store]) -> bool:
-    """Whether nothing was ever written to a step's stores."""
-    return not any(
-        store.position().changelog_offset or next(iter(store.scan(b"", None)), None)
-        for store in (stores[own.name] for own in (node, *node.side_stores))
-    )
+def _is_unused(node: Node, stores: Mapping[str, Store], last: TaskPosition) -> bool:
+    """Whether a step has never had a record. An empty store alone may be one whose rows have expired."""
+    if node.name in last.stores and node.name not in last.unused and last.stream_time_ms >= 0:
+        return False
+    scans = (stores[own.name].scan(b"", None) for own in (node, *node.side_stores))
+    return not any(next(iter(scan), None) for scan in scans)

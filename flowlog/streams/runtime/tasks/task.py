@@ -104,9 +104,8 @@ class Task:
             partition,
             stores=self.stores,
             owner=self,
-            stream_time_ms=position.stream_time_ms,
+            last=position,
             open_calls=position.calls_of(topics),
-            retimed=position.retimed,
         )
         self.outputs = self.pipeline.outputs
         self.calls = self.pipeline.calls
@@ -394,7 +393,6 @@ class Task:
             placement=self._topology.placement.number,
             loading=self.inputs.loading,
             first_times=self.times.first_times(),
-            retimed=self.pipeline.step_times.save(),
             owner=owner,
             producer=producer,
             member=member,
@@ -402,6 +400,7 @@ class Task:
             passes_origins=any(node.events for node in self.sub_topology.stores),
             acts_on_new_events=self._acts_on_new_events,
             channels=tuple(self.outputs.parcels.channels) if self.outputs.parcels else (),
+            **self.pipeline.step_times.position_fields(),
             **self.progress.position_fields(),
             **self.shares.position_fields(),
         )

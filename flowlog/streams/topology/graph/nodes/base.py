@@ -802,6 +802,10 @@ class StoreNode(OperatorNode, ABC):
         """Whether only its operator may emit this row, at a later time."""
         return False
 
+    def expiry_time_ms(self, store: Store, row_key: bytes, time_ms: int) -> int:
+        """The time by which a row's retention counts, in a store with this stream time."""
+        return time_ms
+
     def keys_in(self, store: Store) -> Iterator[bytes]:
         """The keys in the store's order; one with several windows may come several times."""
         if self.window is not None:

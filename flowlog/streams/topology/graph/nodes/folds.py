@@ -42,7 +42,7 @@ from flowlog.streams.state.layout import StoreLayout, row_per_key
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.graph import wiring
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
-from flowlog.streams.windows.key_times import times_bytes
+from flowlog.streams.windows.key_times import read_key_time, read_partition_times, times_bytes
 from flowlog.streams.windows.keys import WAITING, flagged
 from flowlog.streams.windows.kinds import (
     HoppingWindow,
@@ -472,6 +472,15 @@ class WindowedFoldNode(FoldNode):
         # When a session grows, its table deletes only the keys that it has emitted itself.
         is_session = isinstance(self.window, SessionWindow)
         return is_session and store.get(flagged(row_key, WAITING)) is not None
+
+    def expiry_time_ms(self, store: Store, row_key: bytes, time_ms: int) -> int:
+        if not self.window.time_per_key:
+            return time_ms
+        time = read_key_time(store, row_key[times_bytes(self.window) :])
+        # A key may have been forgotten with all its windows, and have returned.
+        forgotten_ms = read_partition_times(store).forgotten_ms
+        gone_ms = forgotten_ms + self.window.retention_ms if forgotten_ms else -1
+        return max(gone_ms, -1 if time is None else time.latest_ms)
 
     def build(self, context: StepContext) -> Operator:
         if not self.window.time_per_key:
