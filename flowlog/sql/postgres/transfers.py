@@ -20,7 +20,7 @@ from .tokens import tokens, unquoted
 _BINARY_START: Final = b"PGCOPY\n\xff\r\n\0" + bytes(8)
 _TEXT_ESCAPES: Final = dict(zip(b"\\\b\f\n\r\t\v", b"\\bfnrtv", strict=True))
 _OPTIONS: Final = re.compile(
-    r"(with )?(?:\( (?:format '?(?P<form>binary|csv|text)'? )?(, )?(?P<header>header (true |on )?)?\) "
+    r"(with )?(?:\( (?:format ['\"]?(?P<form>binary|csv|text)['\"]? )?(, )?(?P<header>header (true |on )?)?\) "
     r"|(?P<old_form>binary |csv )?(?P<old_header>header )?)"
 )
 

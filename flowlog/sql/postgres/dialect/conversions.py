@@ -70,7 +70,7 @@ CASTS: Final[dict[tuple[str, str], Callable[[Value], Value]]] = {
             (["int4"], ["bool"]),
             (_LADDERS[1], _LADDERS[1]),
             (["timestamp"], ["time"]),
-            ((*INTEGERS, *_LADDERS[1], "bool", "uuid", "time"), ["text"]),
+            ((*INTEGERS, *_LADDERS[1], "bool", "uuid", "time", "json"), ["text"]),
         )
         for source in sources
         for target in targets

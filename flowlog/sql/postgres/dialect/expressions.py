@@ -112,6 +112,8 @@ class Expressions:
                 return self._statement.parameter(int(node.name))
             case exp.Cast():
                 return self._cast(node)
+            case exp.Collate():
+                return self._collated(node)
             case exp.Case():
                 return self._case(node)
             case exp.Subquery():
@@ -344,6 +346,18 @@ class Expressions:
                 return Value(f"left({convert(value, kind).sql}, {size})", kind)
         raise unsupported(f"the type {shown(node.to)}")
 
+    def _collated(self, node: Any) -> Value:
+        """Texts are always compared and sorted as in "C". Elsewhere, it would change what a letter is."""
+        place, name = node.parent, node.expression.sql("postgres")
+        while isinstance(place, exp.Paren):
+            place = place.parent
+        is_compared = isinstance(place, (*_COMPARISONS, exp.In, exp.Between, exp.Ordered))
+        if name != '"C"' or not is_compared:
+            raise unsupported(f"COLLATE {name} at this place", 'a comparison may have COLLATE "C"')
+        if (value := self.value(node.this)).type not in ("text", UNKNOWN):
+            raise PgError(SqlState.TYPE_MISMATCH, f"{type_name(value.type)} has no collation")
+        return value
+
     def _element(self, node: Any) -> Value:
         array, index = self.value(node.this), self.value(node.expressions[0])
         if not array.type.startswith("_") or index.type not in INTEGERS:
@@ -356,10 +370,14 @@ class Expressions:
         if value.type != "json":
             message = f"{shown(node.this)} is of type {type_name(value.type)}, and not json"
             raise PgError(SqlState.NO_FUNCTION, message)
+        as_text = isinstance(node, exp.JSONExtractScalar | exp.JSONBExtractScalar)
+        takes_path = isinstance(node, exp.JSONBExtract | exp.JSONBExtractScalar)
+        if takes_path and isinstance(key.this if isinstance(key, exp.Cast) else key, exp.Array):
+            return texts.json_at_keys(value, convert(self.value(key), "_text"), as_text=as_text)
         path: list[Any]
         if isinstance(key, exp.JSONPath):
             path = [step.this for step in key.expressions[1:]]
-        elif isinstance(node, exp.JSONBExtract | exp.JSONBExtractScalar) and key.is_string:
+        elif takes_path and key.is_string:
             try:
                 path = list[Any](forms.read_array(key.name))
             except ValueError:
@@ -368,7 +386,6 @@ class Expressions:
                 raise unsupported(f"the path {key.name}", "use -> for a place in an array")
         else:
             raise unsupported(f"the JSON key {shown(key)}", "write it as a plain literal")
-        as_text = isinstance(node, exp.JSONExtractScalar | exp.JSONBExtractScalar)
         return texts.json_at(value, path, as_text=as_text)
 
     def _call(self, node: Any, *, allows_rows: bool = False) -> Value:

@@ -59,7 +59,7 @@ ALLOWED: Final[dict[type, frozenset[str]]] = {
         ([exp.NullSafeEQ, exp.NullSafeNEQ, exp.Add, exp.Sub, exp.Mul, exp.Mod, exp.Pow], _OPERANDS),
         ([exp.SimilarTo, exp.RegexpLike, exp.RegexpILike, exp.Escape], _OPERANDS),
         ([exp.Filter, exp.WithinGroup, exp.JSONBExtract, exp.JSONBExtractScalar], _OPERANDS),
-        ([exp.Extract, exp.ArrayContainsAll, exp.ArrayOverlaps], _OPERANDS),
+        ([exp.Extract, exp.ArrayContainsAll, exp.ArrayOverlaps, exp.Collate], _OPERANDS),
         ([exp.Div], f"{_OPERANDS} typed"),
         ([exp.DPipe], f"{_OPERANDS} safe"),
         ([exp.Is, exp.Like, exp.ILike], f"{_OPERANDS} negate"),

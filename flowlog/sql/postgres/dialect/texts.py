@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from ..errors import PgError, SqlState
 from .conversions import convert, known
-from .values import INTEGERS, Value, fill, string, type_name, unsupported
+from .values import INTEGERS, Value, checked, fill, string, type_name, unsupported
 
 
 def shown(value: Value) -> str:
@@ -107,5 +107,20 @@ def json_at(value: Value, path: Sequence[str | int], *, as_text: bool) -> Value:
             raise unsupported(f"the JSON key {step!r}")
         else:
             steps.append(f'."{step}"')
+    return _extracted(value, string("".join(steps)), as_text)
+
+
+def json_at_keys(value: Value, keys: Value, *, as_text: bool) -> Value:
+    """Like `json_at`, for an array of keys that are only known when the query runs."""
+    path = checked(
+        """array_to_string(['$'] || list_transform(@0, lambda _key: '."' || _key || '"'), '')""",
+        r"""len(list_filter(@0, lambda _key: regexp_matches(coalesce(_key, ''), '["\\*]|^\s*[-+]?\d*$'))) > 0""",
+        SqlState.NOT_SUPPORTED,
+        "a JSON key that is a number or empty, or has a quote, backslash or star, is not supported",
+    )
+    return _extracted(value, fill(path, keys.sql), as_text)
+
+
+def _extracted(value: Value, path: str, as_text: bool) -> Value:
     function, kind = ("json_extract_string", "text") if as_text else ("json_extract", "json")
-    return Value(f"{function}({value.sql}, {string(''.join(steps))})", kind)
+    return Value(f"{function}({value.sql}, {path})", kind)

@@ -193,6 +193,8 @@ def casts():
     for source, target in CASTS:
         if source == "text":
             yield from (f"('{one}' || left(a.text_, 0))::{target}" for one in _TEXTS[target])
+        elif source == "json":
+            yield from (f"to_json(a.{kind}_)::{target}" for kind in ("text", "int8", "_text"))
         else:
             yield f"a.{source}_::{target}"
 
@@ -273,6 +275,10 @@ SYNTAX = [
     r"select e'a\n' ~ 'a$', e'a\nb' ~ '^b', e'\n' ~ '[^a]', '-' ~ '[a-]', 'a.b' ~ 'a\.b', 'a' ~ '(?i)A', 'ab' similar to 'a|b'",
     "select case when cores > 1 then 1.0 / (cores - 1) end, case when cores > 1 then ln(cores - 1) end from hosts order by cores",
     "values (1, 'a'), (2.5, null)",
+    """select host, host > 'd' collate "C", host in ('édge' collate "C", 'db_1'), (host collate "C") between 'W' and 'e'"""
+    ' from hosts order by host collate "C" desc',
+    "select meta #>> array['city'], meta #> array[lower('RETRIES')]::text[], meta #>> array[path || 'a'],"
+    " (meta->'retries')::text, (meta->'no')::varchar, json_build_object('a', id)::text || '!' from requests order by id",
     "select distinct on (region) region, host from hosts order by region, cores desc fetch first 2 rows only",
     "select status / 100 as status, count(distinct host) from requests group by status having count(*) > 1 order by 1, 2",
     "select -id as id, ok from requests group by (id, ok) order by id + 0 limit 3",

@@ -138,6 +138,8 @@ def test_what_fails_in_postgresql_fails_here(pair, expression, state):
         ("select 1 from hosts natural join requests", "NATURAL|METHOD"),
         ("select 1 from hosts for update", "FOR UPDATE"),
         ('select host collate "en_US" from hosts', "COLLATE"),
+        ('select 1 from hosts order by host collate "en_US"', "COLLATE"),
+        ('select upper(host collate "C") from hosts', "COLLATE"),
         ("select '01/02/2024'::date", "01/02/2024"),
         ("select now() at time zone 'CET'", "CET"),
         ("select to_char(now(), 'DDth')", "'th'"),

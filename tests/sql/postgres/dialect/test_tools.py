@@ -225,7 +225,9 @@ def test_pandas_reads_what_it_reads_from_postgresql(server, real, request):
     assert len(pd.read_sql(PLAIN, server.url)) == len(ROWS["requests"])
 
 
-@pytest.mark.parametrize("options", ["", "(format csv, header)", "with csv", "binary"])
+@pytest.mark.parametrize(
+    "options", ["", "(format csv, header)", "with csv", "binary", '(FORMAT "binary")']
+)
 def test_copy_sends_the_bytes_of_postgresql(server, real, options):
     query = r"""select host, cores, e'a\t"b",\n\\' t, '' e, region from hosts order by cores"""
 
