@@ -132,6 +132,10 @@ class Catalog:
             if self._actor.has(table_right(app, place[1]))
         }
 
+    def running_tables(self) -> list[Place]:
+        """The tables of the apps that run, also those that the actor may not read."""
+        return list(self._workers)
+
     def table_named_like(self, topic: str) -> str:
         """An app's table that has the topic's name, as it is typed; "" if there is none."""
         apps = self._published.apps_with_table(topic)

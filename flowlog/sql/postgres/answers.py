@@ -8,13 +8,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import cache, partial
 from typing import Any, Final
 
 import duckdb
 
 from flowlog.errors import FlowlogError
 
-from ..catalog import Decoding
+from ..catalog import Decoding, quoted
 from ..problems import Problem
 from ..result_cells import json_text
 from ..session import Query, Session
@@ -32,13 +33,15 @@ from .requests import (
     StatementRequest,
     are_binary,
 )
+from .search_path import SearchPath, may_be_users_table
 from .system_tables import SystemTables, may_use_system, used_names
+from .tokens import unquoted
 from .types import CHAR, JSON, OutputForm, PgType, pg_type, type_modifier
 
 COLUMNS_MAX: Final = 32_767
 _REPLY_BYTES: Final = 1 << 20
 _LISTING: Final = re.compile(
-    r"""(?i)\s*(show\s+tables|describe\s+(\w+|"[^"]+")(\.(\w+|"[^"]+"))?)\s*"""
+    r"""(?i)\s*(show\s+tables|describe\s+(?P<first>\w+|"[^"]+")(?P<second>\.(\w+|"[^"]+"))?)\s*"""
 )
 """PostgreSQL has neither statement, so its dialect leaves them to DuckDB."""
 _ADVICE: Final = re.compile(r"; (write try_cast|give its format).*")
@@ -69,10 +72,12 @@ def answer(
 
 def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply]:
     session.connection.execute("set TimeZone = ?", [request.variables["timezone"]])
+    is_users_table = cache(partial(may_be_users_table, session))
     if request.is_postgres:
-        if not _is_about_catalogue(request.text):
+        if not _is_about_catalogue(request.text, is_users_table):
             yield from _translated_replies(session, request)
             return
+        request = replace(request, text=_with_searched_app(session, request))
         session.connection.execute("set integer_division = true")
     for name, body in _TIME_FUNCTIONS.items():
         if name in request.text.lower():
@@ -83,7 +88,7 @@ def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply
     if may_use_system(text):
         from .system_queries import translate  # Its library takes long to import.
 
-        if system := translate(text, is_postgres=request.is_postgres):
+        if system := translate(text, is_users_table, is_postgres=request.is_postgres):
             text = system.text
             tables.create(text)
     session.split(text)  # It explains a syntax error.
@@ -102,7 +107,17 @@ def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply
             yield reply
 
 
-def _is_about_catalogue(text: str) -> bool:
+def _with_searched_app(session: Session, request: StatementRequest) -> str:
+    """The statement, with the app from the search path if it is a DESCRIBE of a bare name."""
+    listing = _LISTING.fullmatch(request.text)
+    if not listing or not listing["first"] or listing["second"]:
+        return request.text
+    with session.query("select 1") as query:
+        app = SearchPath(query.catalog, request.variables).app_of(unquoted(listing["first"]))
+    return f"describe {quoted(app)}.{listing['first']}" if app else request.text
+
+
+def _is_about_catalogue(text: str, is_users_table: Callable[[str], bool]) -> bool:
     """Whether a statement is about the catalogue, or about the server as `select version()` is."""
     if _LISTING.fullmatch(text):
         return True
@@ -110,7 +125,7 @@ def _is_about_catalogue(text: str) -> bool:
         return False
     from .system_queries import translate
 
-    if (system := translate(text, is_postgres=True)) is None:
+    if (system := translate(text, is_users_table, is_postgres=True)) is None:
         return False
     # The catalogue's own pg_size_pretty only stands in for sizes that are not known.
     return system.reads_tables or bool(used_names(system.text) - {"pg_size_pretty"})
@@ -122,7 +137,8 @@ def _translated_replies(session: Session, request: StatementRequest) -> Iterator
     parameters = BoundParameters(session.connection, "", request.parameter_types)
     try:
         with session.query("select 1") as query:  # Each attempt gets the translation instead.
-            statement = TranslatedStatement(session.connection, query, request.text)
+            path = SearchPath(query.catalog, request.variables)
+            statement = TranslatedStatement(session.connection, query, request.text, path)
             statement.bind(parameters, request.values)
             writer = _RowWriter(request.formats, outputs=statement.outputs)
             yield from _result(query, writer, request, parameters)

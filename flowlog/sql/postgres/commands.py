@@ -12,6 +12,8 @@ dialect allows that level, which postgres_fdw asks for, and refuses a second que
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -53,14 +55,17 @@ def is_command(words: list[str]) -> bool:
     return not words or words[0] in _COMMANDS
 
 
+def _one_cell(
+    request: StatementRequest, name: str, kind: Any, text: bytes, binary: bytes | None = None
+) -> Replies:
+    yield ResultHeading([PgColumn(name, kind.oid, kind.size_bytes)], [*request.parameter_types])
+    [is_binary] = are_binary(request.formats, 1)
+    yield DataRows(messages.data_rows([[binary if is_binary and binary else text]]))
+
+
 def local_replies(words: list[str], request: StatementRequest) -> Replies | None:
     """The result of a query that the server can answer itself."""
-
-    def replies(name: str, kind: Any, text: bytes, binary: bytes | None = None) -> Replies:
-        yield ResultHeading([PgColumn(name, kind.oid, kind.size_bytes)], [*request.parameter_types])
-        [is_binary] = are_binary(request.formats, 1)
-        yield DataRows(messages.data_rows([[binary if is_binary and binary else text]]))
-
+    replies = partial(_one_cell, request)
     match words:
         case ["select", "1"]:
             return replies(
@@ -110,7 +115,8 @@ class SessionCommands:
             raise PgError(
                 SqlState.NOT_SUPPORTED,
                 "a second query in a REPEATABLE READ transaction is not supported",
-                "it could see newer records than the first; run it in a transaction of its own",
+                "it could see newer records than the first; run it in a transaction of its own,"
+                " or choose the isolation level READ COMMITTED",
             )
         self._has_read = True
 
@@ -173,6 +179,26 @@ class SessionCommands:
                 message = f"this {words[0].upper()} statement is not supported"
                 raise PgError(SqlState.NOT_SUPPORTED, message, "send the query itself")
         return words[0].upper()
+
+    def set_search_path(self, words: list[str], request: StatementRequest) -> Replies | None:
+        """Run `select set_config('search_path', ...)`. None for other statements."""
+        match [word for word in words if word not in ("pg_catalog", ".")]:
+            case ["select", "set_config", "(", "'search_path'", ",", value, ",", local, ")"]:
+                has_parameter = value == "$1"
+                if local not in ("true", "false") or not (has_parameter or value[0] == "'"):
+                    return None
+            case _:
+                return None
+        if request.values is not None:
+            data = request.values[0][0] if has_parameter else unquoted(value).encode()
+            path = None if data is None else data.decode(errors="replace")
+            self._variables.set("search_path", path, is_local=local == "true")
+        request = replace(
+            request, parameter_types=[oid or TEXT.oid for oid in request.parameter_types]
+        )
+        return _one_cell(
+            request, "set_config", TEXT, self._variables.current["search_path"].encode()
+        )
 
     def _set(self, words: list[str], *, is_local: bool) -> None:
         match words:

@@ -311,7 +311,11 @@ class PgConversation:
         check = time_limit(
             self._variables.timeout_s, lambda: self._cancelled.is_set() or self._client.has_hung_up
         )
-        replies = local_replies(statement.words, request) or self._ask_child(request, check)
+        replies = (
+            local_replies(statement.words, request)
+            or self._commands.set_search_path(statement.words, request)
+            or self._ask_child(request, check)
+        )
         self._running = result = PortalResult(replies)
         if result.heading.reads_records and portal.values is not None:
             try:

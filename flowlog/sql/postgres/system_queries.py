@@ -13,7 +13,8 @@ A *locked* session runs only queries of topics and tables, with no access to fil
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+import re
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -24,21 +25,35 @@ from sqlglot.optimizer.normalize_identifiers import normalize_identifiers
 
 from .errors import PgError, SqlState
 from .forms import read_array
-from .system_tables import EMPTY, FUNCTIONS, KEYWORD_FUNCTIONS, PREFIX, SCHEMAS, TABLES
+from .system_facts import SCHEMAS, system_tables
+from .system_tables import COLUMN_TABLES, FUNCTIONS, KEYWORD_FUNCTIONS, KEYWORDS, PREFIX, is_empty
 from .tokens import tokens, unquoted
 
 logging.getLogger("sqlglot").setLevel(logging.ERROR)  # It warns of statements that are no queries.
 
 _ASYNCPG_TYPES: Final = """
-    with asked as (from sys$types where list_contains(getvariable('$1'), oid))
+    with types as (select oid, typname, if(typcategory = 'A', typelem, 0) element from sys$pg_type),
+        asked as (from types where list_contains(getvariable('$1'), oid))
     select oid, 'pg_catalog' ns, typname as name, 'b'::blob kind, null::int8 basetype,
-        typelem elemtype, ','::blob elemdelim, null::int8 range_subtype, null::text attrtypoids,
-        null::text attrnames, (typelem = 0)::int as depth, null::text basetype_name,
-        sys$format_type(typelem, -1) elemtype_name, null::text range_subtype_name
-    from sys$types where oid in (select unnest([oid, typelem]) from asked) order by depth desc
+        element elemtype, ','::blob elemdelim, null::int8 range_subtype, null::text attrtypoids,
+        null::text attrnames, (element = 0)::int as depth, null::text basetype_name,
+        sys$format_type(element, -1) elemtype_name, null::text range_subtype_name
+    from types where oid in (select unnest([oid, element]) from asked) order by depth desc
 """
 """asyncpg's own query for array types reads the columns of all tables. BLOB is sent as "char"."""
-_CASTS: Final = {"name": "text", "oid": "bigint", '"char"': "text", "regnamespace": "text"}
+_CASTS: Final = {"name": "text", "oid": "bigint", '"char"': "text"}
+_OPERATOR_WORDS: Final = {"~~": "like", "!~~": "not like", "~~*": "ilike", "!~~*": "not ilike"}
+_RESERVED: Final = frozenset(
+    """pg_am pg_attrdef pg_attribute pg_class pg_collation pg_constraint pg_database pg_depend
+    pg_description pg_enum pg_extension pg_foreign_table pg_index pg_indexes pg_inherits pg_matviews
+    pg_namespace pg_opclass pg_policy pg_proc pg_publication pg_publication_namespace
+    pg_publication_rel pg_range pg_rewrite pg_roles pg_sequence pg_settings pg_statistic_ext
+    pg_tables pg_tablespace pg_trigger pg_type pg_views""".split()  # noqa: SIM905
+)
+"""These names mean the catalogue even if a topic or table has the name.
+
+Never add one: users' queries read their own tables by the other names, such as `pg_stats`.
+"""
 
 
 class SystemQuery(NamedTuple):
@@ -50,7 +65,9 @@ class SystemQuery(NamedTuple):
     reads_tables: bool = True
 
 
-def translate(text: str, *, is_postgres: bool = False) -> SystemQuery | None:
+def translate(
+    text: str, is_users_table: Callable[[str], bool], *, is_postgres: bool = False
+) -> SystemQuery | None:
     """Translate a query of the catalogue.
 
     None if the statement is not about the catalogue. Raises `PgError`.
@@ -61,7 +78,10 @@ def translate(text: str, *, is_postgres: bool = False) -> SystemQuery | None:
     try:
         tree = sqlglot.parse_one("".join(_with_own_names(text)), read="postgres")
         tree = normalize_identifiers(tree, dialect="postgres")
-        if not isinstance(tree, exp.Query | exp.Describe) or not _reads_only_system(tree):
+        if not isinstance(tree, exp.Query | exp.Describe):
+            return None
+        _mark_system_tables(tree, is_users_table)
+        if not _reads_only_system(tree):
             return None
         reads_tables = any(map(_is_system, tree.find_all(exp.Table)))
         for select in reversed(list(tree.find_all(exp.Select))):
@@ -74,9 +94,7 @@ def translate(text: str, *, is_postgres: bool = False) -> SystemQuery | None:
                 node.replace(replacement)
         return SystemQuery(_sql(tree), _columns_condition(tree), reads_tables)
     except (SqlglotError, RecursionError) as error:
-        if not any(
-            word in SCHEMAS or (word in TABLES and word.startswith("pg_")) for word in words
-        ):
+        if not any(word in SCHEMAS or word in _RESERVED for word in words):
             return None
         reason = str(error).partition("\n")[0]
         raise PgError(
@@ -89,33 +107,78 @@ def _sql(node: Any) -> str:
 
 
 def _with_own_names(text: str) -> Iterator[str]:
-    """Drop `pg_catalog.`, and rename our functions before the parser takes them for its own."""
-    found, position = list(tokens(text)), 0
-    words = ["", *(match[0].lower() for match in found), ""]
-    for token, before, word, after in zip(found, words, words[1:], words[2:], strict=False):
-        yield text[position : token.start()]
-        position = token.end()
-        if ("pg_catalog", ".") in ((before, word), (word, after)):
+    """Drop `pg_catalog.` except before a table, and rename our functions before the parser takes
+    them for its own."""
+    found = list(tokens(text))
+    words = ["", *(match[0].lower() for match in found), "", ""]
+    position = skip_count = 0
+    for n, token in enumerate(found):
+        before, word, after, following = words[n : n + 4]
+        gap, position = text[position : token.start()], token.end()
+        if skip_count:
+            skip_count -= 1
             continue
-        if word in FUNCTIONS and after == "(":
+        yield gap
+        if (word, after) == ("pg_catalog", ".") and unquoted(following) not in system_tables():
+            skip_count = 1
+        elif (word, after) == ("operator", "(") and ")" in words[n + 3 : n + 10]:
+            skip_count = words.index(")", n + 3) - n - 1
+            operator = "".join(words[n + 3 : n + 1 + skip_count]).removeprefix("pg_catalog.")
+            yield f" {_OPERATOR_WORDS.get(operator, operator)} "
+        elif (word, after, following) == (KEYWORDS, "(", ")"):
+            skip_count = 2
+            yield f"pg_catalog.{KEYWORDS} "
+        elif word in FUNCTIONS and after == "(":
             yield PREFIX + word
         elif word in KEYWORD_FUNCTIONS and before not in (".", "as", "from", "join"):
             yield f"{PREFIX}{word}()"
+        elif (before, word) == ("as", "select") and after in (",", "from"):
+            yield '"select"'  # Metabase has this alias, which the parser takes for a query.
         else:
             yield '"default"' if word == "default" else token[0]
 
 
+def _mark_system_tables(tree: Any, is_users_table: Callable[[str], bool]) -> None:
+    """Decide which tables are the catalogue's.
+
+    A name such as `pg_stats` is left to a user's table, unless the query surely reads the catalogue.
+    """
+    tables = [
+        table
+        for table in tree.find_all(exp.Table)
+        if table.db in SCHEMAS or (not table.db and _is_in_pg_catalog(table))
+    ]
+    is_sure = any(table.db or table.name in _RESERVED for table in tables)
+    for table in tables:
+        table.meta["is_system"] = is_sure or not is_users_table(table.name)
+
+
+def _is_in_pg_catalog(table: Any) -> bool:
+    """Whether a bare name is that of a table there, and no WITH around it hides that table."""
+    if not table.name.startswith("pg_") or table.name not in system_tables():
+        return False
+    node = table
+    while (outer := node.parent) is not None:
+        if isinstance(outer, exp.With):
+            visible = outer.expressions[: None if outer.recursive else node.index]
+        else:
+            visible = [] if isinstance(node, exp.With) else getattr(outer, "ctes", [])
+        if any(cte.alias == table.name for cte in visible):
+            return False
+        node = outer
+    return True
+
+
 def _is_system(table: Any) -> bool:
-    return table.db in SCHEMAS or (
-        not table.db and table.name.startswith("pg_") and table.name in TABLES
-    )
+    return bool(table.meta.get("is_system"))
 
 
 def _reads_only_system(tree: Any) -> bool:
     local = {cte.alias for cte in tree.find_all(exp.CTE)}
     named = [table for table in tree.find_all(exp.Table) if isinstance(table.this, exp.Identifier)]
-    tables = [table for table in named if table.db or table.name not in local]
-    others = [table.name for table in tables if not _is_system(table) or table.name not in TABLES]
+    tables = [table for table in named if _is_system(table) or table.db or table.name not in local]
+    known = {*system_tables(), KEYWORDS}
+    others = [table.name for table in tables if not _is_system(table) or table.name not in known]
     if others and any(map(_is_system, tables)):
         hint = "a query reads either the catalogue, or topics and tables"
         raise PgError(SqlState.NO_TABLE, f"the catalogue has no table {others[0]!r}", hint)
@@ -147,7 +210,8 @@ def _keep_meaning(tree: Any) -> None:
         raise PgError(SqlState.NOT_SUPPORTED, message)
     for column in [output for select in tree.find_all(exp.Select) for output in select.expressions]:
         if isinstance(column, exp.AggFunc):
-            column.replace(exp.alias_(column, column.sql_name().lower(), quoted=True))
+            name = "string_agg" if isinstance(column, exp.GroupConcat) else column.sql_name()
+            column.replace(exp.alias_(column, name.lower(), quoted=True))
         elif isinstance(column, exp.Binary | exp.Literal) and column.parent is tree:
             column.replace(exp.alias_(column, "?column?", quoted=True))
 
@@ -156,7 +220,7 @@ def _is_empty(source: Any) -> bool:
     if isinstance(source, exp.Subquery):
         return _is_empty(source.this)
     if isinstance(source, exp.Table):
-        return _is_system(source) and source.name in EMPTY
+        return _is_system(source) and is_empty(source.name)
     return bool(source.meta.get("is_empty"))
 
 
@@ -187,9 +251,8 @@ def _for_duckdb(node: Any) -> Any:
     match node:
         case exp.Collate():
             return node.this
-        case exp.Operator() if (operator := node.text("operator")) in ("~", "!~"):
-            matches = exp.RegexpLike(this=node.this, expression=node.expression)
-            return matches if operator == "~" else exp.not_(matches)
+        case exp.Format() if node.this.is_string and "%" in node.this.name:
+            return _format(node)
         case exp.Cast():
             return _cast(node)
         case exp.NEQ() if node.this.name in ("typreceive", "typsend") and node.expression.is_int:
@@ -211,17 +274,15 @@ def _for_duckdb(node: Any) -> Any:
 
 def _cast(node: Any) -> Any:
     value, name = node.this, node.to.sql("postgres").lower()
-    if name in ("regclass", "regtype"):
+    if name in ("regclass", "regnamespace", "regtype"):
         found = _call(f"to_{name}", value)
         outer = node.parent
         is_text = isinstance(outer, exp.Cast) and outer.to.sql().lower() in ("text", "varchar")
         if not (is_text or isinstance(outer, exp.Alias)):
             return found
-        return (
-            _call("regclass_name", found)
-            if name == "regclass"
-            else _call("format_type", found, exp.convert(-1))
-        )
+        if name == "regtype":
+            return _call("format_type", found, exp.convert(-1))
+        return _call(f"{name}_name", found)
     if name == "regproc":
         return exp.convert(value.name.removeprefix("pg_catalog.")) if value.is_string else value
     if name.endswith("[]") and value.is_string:
@@ -230,11 +291,27 @@ def _cast(node: Any) -> Any:
     return exp.cast(value, _CASTS[name]) if name in _CASTS else node
 
 
+def _format(node: Any) -> Any:
+    """PostgreSQL's `format` with %s and %I. DuckDB's own has {} for its places."""
+    if "{" in node.this.name:
+        return node
+    texts = re.split("(%.?)", node.this.name)
+    if len(texts) // 2 != len(node.expressions) or not {*texts[1::2]} <= {"%s", "%I"}:
+        message = f"the format {node.this.name!r} in a query of the catalogue is not supported"
+        raise PgError(SqlState.NOT_SUPPORTED, message)
+    parts = list(map(exp.convert, texts))
+    parts[1::2] = [
+        _call("quote_ident", exp.cast(value, "text")) if place == "%I" else value
+        for place, value in zip(texts[1::2], node.expressions, strict=True)
+    ]
+    return exp.Anonymous(this="concat", expressions=parts)
+
+
 def _columns_condition(tree: Any) -> str:
     """The conditions that only name a table, from each place where the query reads columns."""
     alternatives = []
     for table in tree.find_all(exp.Table):
-        if table.name not in (f"{PREFIX}pg_attribute", f"{PREFIX}columns"):
+        if not _is_system(table) or table.name.removeprefix(PREFIX) not in COLUMN_TABLES:
             continue
         if (select := table.parent_select) is None:
             continue
@@ -272,7 +349,7 @@ def _naming_columns(table: Any, select: Any, conditions: list[Any]) -> set[tuple
             and sides.get("attrelid") == table.alias
             and sides.get("oid")
         ):
-            known.add((sides["oid"], "relname"))
+            known |= {(sides["oid"], name) for name in ("oid", "relname", "relnamespace")}
     return known
 
 

@@ -16,6 +16,10 @@ from flowlog.base.version import __version__
 from .errors import PgError, SqlState
 
 Dialect = Literal["duckdb", "postgres"]
+MAJOR_VERSION: Final = 15
+"""The version of PostgreSQL that the server announces."""
+PUBLIC: Final = "public"
+"""The schema of the topics in PostgreSQL's dialect."""
 
 
 class _Variable(NamedTuple):
@@ -34,6 +38,9 @@ _UNITS_S: Final = {"": 0.001, "ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86
 _DURATION: Final = rf"([0-9]{{1,10}}) ?({'|'.join(_UNITS_S)})"
 _SWITCH: Final = "on|off|true|false|0|1"
 _VALUE_MAX: Final = 200
+_SCHEMA: Final = r'("[^",]+"|[^\s",]+)'
+_TOPIC_SCHEMAS: Final = (PUBLIC, "main")
+_SKIPPED_SCHEMAS: Final = ("$user", "pg_catalog")
 _VARIABLES: Final = {
     "application_name": _Variable("", ".*", True),
     "bytea_output": _Variable("hex"),
@@ -54,8 +61,8 @@ _VARIABLES: Final = {
     "max_index_keys": _Variable("32"),
     "search_path": _Variable("main", r'("?(\$user|public|main|pg_catalog)"?(, ?|$))+'),
     "server_encoding": _Variable("UTF8"),
-    "server_version": _Variable("15.0"),
-    "server_version_num": _Variable("150000"),
+    "server_version": _Variable(f"{MAJOR_VERSION}.0"),
+    "server_version_num": _Variable(f"{MAJOR_VERSION}0000"),
     "standard_conforming_strings": _Variable("on"),
     "statement_timeout": _Variable("0", _DURATION, True),
     "timezone": _Variable("UTC", ".+", True),
@@ -64,7 +71,7 @@ _VARIABLES: Final = {
 }
 _POSTGRES_VARIABLES: Final = _VARIABLES | {
     "flowlog_dialect": _Variable("postgres"),
-    "search_path": _VARIABLES["search_path"]._replace(default='"$user", public'),
+    "search_path": _Variable('"$user", public', rf"( *{_SCHEMA} *(,|$))+", True),
 }
 _REPORTED: Final = (
     *("application_name", "client_encoding", "DateStyle", "default_transaction_read_only"),
@@ -112,9 +119,13 @@ class SessionVariables:
         pattern = f"(?ais){re.escape(variable.default)}|{variable.accepted or '(?!)'}"
         if len(value) > _VALUE_MAX or not re.fullmatch(pattern, value):
             hint = f"its default is {variable.default!r}"
+            if name == "search_path" and not is_postgres(self.lasting):
+                hint = "it can name an app if the server has --dialect postgres"
             raise PgError(SqlState.BAD_SETTING, f"{name} cannot be {value!r} here", hint)
         if name == "timezone":
             value = _time_zone(value)
+        elif name == "search_path":
+            value = variable.default if searched_schemas(value) == [PUBLIC] else _path_text(value)
         self.local.pop(name, None)
         (self.local if is_local else self.lasting)[name] = (
             value if variable.is_kept else variable.default
@@ -133,6 +144,28 @@ class SessionVariables:
 def is_postgres(variables: Mapping[str, str]) -> bool:
     """Whether statements are in PostgreSQL's dialect."""
     return variables.get("flowlog_dialect") == "postgres"
+
+
+def searched_schemas(search_path: str) -> list[str]:
+    """The apps on a search path, with `PUBLIC` in the place of the topics."""
+    names = [
+        PUBLIC if name.lower() in _TOPIC_SCHEMAS else name
+        for name in _path_names(search_path)
+        if name.lower() not in _SKIPPED_SCHEMAS
+    ]
+    return list(dict.fromkeys(names)) or [PUBLIC]
+
+
+def _path_names(search_path: str) -> list[str]:
+    return [name.strip('"') for name in re.findall(_SCHEMA, search_path)]
+
+
+def _path_text(search_path: str) -> str:
+    """The path as SHOW gives it."""
+    return ", ".join(
+        name if re.fullmatch("[a-z_][a-z0-9_]*", name) else f'"{name}"'
+        for name in _path_names(search_path)
+    )
 
 
 def _options(text: str) -> dict[str, str]:

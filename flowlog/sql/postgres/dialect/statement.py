@@ -26,8 +26,9 @@ from ...result_cells import json_text
 from ...session import Query
 from ..errors import PgError, SqlState
 from ..parameters import BoundParameters
-from ..system_tables import PUBLIC
+from ..search_path import SearchPath
 from ..types import BY_NAME, JSON, PgType, pg_type
+from ..variables import PUBLIC
 from .conversions import known
 from .odd_values import check_odd_values
 from .parsing import parse
@@ -75,8 +76,11 @@ _cache: Final[dict[str, Translation]] = {}
 class TranslatedStatement:
     """A query in PostgreSQL's dialect. The methods raise `FlowlogError`."""
 
-    def __init__(self, connection: Any, query: Query, text: str) -> None:
+    def __init__(
+        self, connection: Any, query: Query, text: str, path: SearchPath | None = None
+    ) -> None:
         self._connection, self._query, self._text = connection, query, text
+        self._path = path
         self._parameters: dict[int, Value | None] = {}
         self._columns: list[NamedValue] = []
         query.rewrite = lambda: self._fitting_translation().sql
@@ -146,7 +150,7 @@ class TranslatedStatement:
                 continue
             alone = table.copy()
             alone.set("joins", None)
-            alone.set("db", None)
+            alone.set("db", exp.to_identifier(PUBLIC))
             selection = exp.select("*").from_(alone)
             sql = ""
             for condition in _parts_of_and(select.args["where"].this):
@@ -186,6 +190,8 @@ class TranslatedStatement:
 
     def _table(self, name: TableName) -> Table:
         schema = None if name[0] in (None, PUBLIC, MAIN) else name[0]
+        if name[0] is None and self._path:
+            schema = self._path.app_of(name[1])
         catalog, wanted = self._query.catalog, [(schema or MAIN).lower(), name[1].lower()]
         while True:
             for place, source in catalog.sources.items():
