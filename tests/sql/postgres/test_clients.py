@@ -14,10 +14,11 @@ from types import SimpleNamespace
 from uuid import UUID
 
 import asyncpg
+import psycopg
 import pytest
 import sqlalchemy as sa
 
-from flowlog.client.topics import NewTopic, create_topic
+from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.frames.table_finding import find_tables
 from tests.e2e.clients import cache
 from tests.e2e.worker_process import WorkerProcess
@@ -54,6 +55,7 @@ QUERY = (
 )
 PLAIN = QUERY.format(0, "'1970-01-01'", "'1999-01-01'")
 VALUES = Decimal("0.001"), datetime(1970, 1, 1, tzinfo=UTC), date(1999, 1, 1)
+in_postgres_dialect = pytest.mark.parametrize("shop", ["postgres"], indirect=True)
 
 
 @pytest.fixture(scope="module")
@@ -198,6 +200,7 @@ def test_the_jdbc_driver_lists_and_reads(shop):
         cache.skip_unless_ci(error)
     options = "-Duser.timezone=Asia/Kathmandu", "-Dfile.encoding=UTF-8", "-Dstdout.encoding=UTF-8"
     program = "-cp", f".{os.pathsep}*", "Orders", f"jdbc:{shop.url}", QUERY.format(*"???")
+    program += ("shop",) * (shop.schema == "public")
     found = {}
     for line in output_of("java", *options, *program, cwd=folder):
         label, _, text = line.partition(" ")
@@ -205,6 +208,98 @@ def test_the_jdbc_driver_lists_and_reads(shop):
     assert [from_text(row.split("|")) for row in found["row"]] == shop.rows * 2
     assert {shop.schema, "shop", "orders", "counts"} <= {*found["schema"], *found["table"]}
     assert (found["column"], found.get("key")) == (COLUMNS, None)
+    assert (found["right"], found.get("function")) == (["SELECT"], None)
+    assert "timestamptz" in found["type"]
+    keywords = found["keywords"][0].split(",")
+    assert ("ilike" in keywords, "select" in keywords) == (True, False)
+    assert ("qualify" in keywords) == (shop.schema == "main")
+    if shop.schema == "public":
+        assert (found["current"], found["count"]) == (["shop", "public"], ["1"] * 3)
+
+
+@in_postgres_dialect
+def test_duckdb_attaches_lists_and_reads(shop):
+    def install(folder):
+        pip = sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target=."
+        cache.run([*pip, "--requirement", str(requirements)], folder, timeout_s=600)
+
+    requirements = HERE / "duckdb_attach" / "requirements.txt"
+    try:
+        folder = cache.made("duckdb-postgres", [requirements], install)
+    except cache.UnavailableError as error:
+        cache.skip_unless_ci(error)
+    [extension] = folder.rglob("*.duckdb_extension")
+    queries = (
+        "select schema || '.' || name from (show all tables) where database = 'far'",
+        "select column_name from (describe far.orders)",
+        f"select {', '.join(FIELDS)}, 1 from far.orders order by id",
+        "select count(*) from far.orders where note > 'j' and day > '2024-01-01' and total > 1.5",
+        "select sum(value) from committed.orders join committed.shop.counts using (_key)",
+    )
+    program = sys.executable, "-P", HERE / "duckdb_attach" / "attach.py", extension, shop.url
+    lines = output_of(*program, *queries, env=os.environ | {"PYTHONPATH": str(folder)})
+    tables, columns, rows, filtered, joined = map(json.loads, lines)
+    assert {"public.orders", "shop.counts"} <= {name for [name] in tables}
+    assert [name for [name] in columns] == COLUMNS
+    assert [from_text([cell or "null" for cell in row]) for row in rows] == shop.rows
+    assert (filtered, joined) == ([["1"]], [["3"]])
+
+
+@in_postgres_dialect
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # Ibis uses old options of pandas.
+def test_ibis_lists_and_reads(shop, request):
+    import ibis
+
+    backend, in_app = ibis.connect(shop.url), ibis.connect(f"{shop.url}/shop")
+    request.addfinalizer(backend.disconnect)
+    request.addfinalizer(in_app.disconnect)
+    assert {"public", "shop"} <= set(backend.list_databases())
+    assert "orders" in backend.list_tables()
+    assert in_app.list_tables() == backend.list_tables(database="shop") == ["counts"]
+    orders = backend.table("orders")
+    assert list(orders.columns) == COLUMNS
+    joined = orders.join(backend.table("counts", database="shop"), "_key")
+    # As with PostgreSQL, Ibis rounds decimals on their way to pandas, and gives Arrow no UUIDs.
+    chosen = joined.select(*FIELDS, "value").order_by("id")
+    rows = chosen.cast({"code": "string"}).to_pyarrow().to_pylist()
+    for row in rows:
+        row.update(code=UUID(row["code"]), address=json.loads(row["address"]))
+    assert [tuple(row.values()) for row in rows] == shop.rows
+    assert list(chosen.execute()["address"]) == [order["address"] for order in ORDERS]
+    assert in_app.table("counts").to_pyarrow()["value"].to_pylist() == [1, 1, 1]
+
+
+@in_postgres_dialect
+def test_the_search_path_says_which_table_a_name_means(shop, flowlog_broker, request):
+    def first(text):
+        return connection.execute(text).fetchone()[0]
+
+    cluster = cluster_of(flowlog_broker)
+    create_topic(cluster, NewTopic("counts", 1))
+    request.addfinalizer(lambda: delete_topic(cluster, "counts"))
+    write(flowlog_broker, "counts", [{"n": 7, "value": 7}])
+    visible = """select string_agg(relnamespace::regnamespace::text, ',') from pg_class
+        where relname = 'counts' and pg_table_is_visible(oid)"""
+    with connect(shop, options="-c search_path=SHOP") as connection:
+        assert (first("select current_schema()"), first("select value from counts")) == ("shop", 1)
+        assert first("select value from public.counts") == 7
+        with pytest.raises(psycopg.errors.UndefinedTable):
+            first("select id from orders")
+        for path, schema, value, column in (
+            ('"shop", public, "$user"', "shop", 1, "value"),
+            ("public, shop", "public", 7, "n"),
+        ):
+            connection.execute(f"set search_path = {path}")
+            assert first("show search_path") == path.replace('"shop"', "shop")
+            assert (first("select value from counts"), first(visible)) == (value, schema)
+            assert (first("describe counts"), first("select count(*) from orders")) == (column, 3)
+        connection.execute("set search_path = stopped, public")
+        with pytest.raises(psycopg.errors.UndefinedTable, match=r"stopped\.counts"):
+            first("select value from counts")
+        with connection.transaction():
+            assert first("select set_config('search_path', 'shop', true)") == "shop"
+            assert first("select value from counts") == 1
+        assert first("show search_path") == "stopped, public"
 
 
 @pytest.mark.slow

@@ -14,6 +14,10 @@ public class Orders {
       print("key", about.getPrimaryKeys(null, connection.getSchema(), "orders"), "COLUMN_NAME");
       print("key", about.getImportedKeys(null, connection.getSchema(), "orders"), "FK_NAME");
       print("key", about.getIndexInfo(null, connection.getSchema(), "orders", false, true), "INDEX_NAME");
+      print("right", about.getTablePrivileges(null, connection.getSchema(), "orders"), "PRIVILEGE");
+      print("type", about.getTypeInfo(), "TYPE_NAME");
+      print("function", about.getFunctions(null, null, "%"), "FUNCTION_NAME");
+      System.out.println("keywords " + about.getSQLKeywords());
       connection.setAutoCommit(false);
       connection.setReadOnly(true);
       PreparedStatement query = connection.prepareStatement(arguments[1]);
@@ -34,6 +38,17 @@ public class Orders {
         }
       }
       connection.commit();
+    }
+    if (arguments.length > 2) readApp(arguments[0], arguments[2]);
+  }
+
+  /** Prints what a connection finds whose current schema is an app. */
+  static void readApp(String url, String app) throws SQLException {
+    try (Connection connection = DriverManager.getConnection(url + "?currentSchema=" + app)) {
+      System.out.println("current " + connection.getSchema());
+      print("count", connection.createStatement().executeQuery("select * from counts"), "value");
+      connection.setSchema("public");
+      System.out.println("current " + connection.getSchema());
     }
   }
 
