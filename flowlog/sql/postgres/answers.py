@@ -99,7 +99,7 @@ def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply
         parameters.bind(request.values)
         if system and request.values is not None:
             tables.fill(query, system.columns_condition)
-        for reply in _result(query, writer, request, parameters):
+        for reply in _result(query, writer, request, parameters, lambda: tables.listed_types):
             if request.is_postgres and query.catalog.sources and not _LISTING.fullmatch(text):
                 names = ", ".join(sorted(used_names(text))) or "the catalogue"
                 message = f"{names} in a query of topics or tables is not supported"
@@ -141,19 +141,25 @@ def _translated_replies(session: Session, request: StatementRequest) -> Iterator
             statement = TranslatedStatement(session.connection, query, request.text, path)
             statement.bind(parameters, request.values)
             writer = _RowWriter(request.formats, outputs=statement.outputs)
-            yield from _result(query, writer, request, parameters)
+            yield from _result(query, writer, request, parameters, statement.sent_types)
     except FlowlogError as error:
         raise explained(error) from None
 
 
 def _result(
-    query: Query, writer: _RowWriter, request: StatementRequest, parameters: BoundParameters
+    query: Query,
+    writer: _RowWriter,
+    request: StatementRequest,
+    parameters: BoundParameters,
+    column_types: Callable[[], dict[str, int]],
 ) -> Iterator[ChildReply]:
     with query.run(writer.select_list, rows_max=0 if request.values is None else None) as result:
         for gap in query.watch.gaps:  # Most clients show no notice.
             if gap.is_sure or request.is_postgres:
                 raise PgError(SqlState.BAD_DATA, gap.text, gap.hint)
-        yield ResultHeading(writer.columns, parameters.oids, bool(query.catalog.sources))
+        yield ResultHeading(
+            writer.columns, parameters.oids, bool(query.catalog.sources), column_types()
+        )
         for batch in result.batches():
             yield from writer.rows(batch)
     for text in query.watch.warnings.values():  # The advice is in DuckDB's dialect.

@@ -23,7 +23,7 @@ from .messages import MessageFields
 from .portals import PortalResult, Replies
 from .requests import ResultHeading, StatementRequest, are_binary
 from .tokens import parameter_count, split_statements, unquoted
-from .transfers import CopyOut, CopyWriter, read_copy, read_declare, read_fetch
+from .transfers import CopyOut, CopyWriter, ListedTypes, read_copy, read_declare, read_fetch
 from .variables import SessionVariables, is_postgres
 
 PARAMETERS_MAX: Final = 65_535
@@ -70,7 +70,9 @@ class PgConversation:
         client: ClientSocket,
         variables: SessionVariables,
         ask_child: Callable[[StatementRequest, Callable[[], None]], Replies],
+        listed_types: ListedTypes,
     ) -> None:
+        self._listed_types = listed_types
         self._client, self._variables, self._ask_child = client, variables, ask_child
         self._statements: dict[str, _PreparedStatement] = {}
         self._portals: dict[str, _Portal] = {}
@@ -261,6 +263,8 @@ class PgConversation:
                     "the records have other columns or types than their sample",
                     "cast the columns, declare their types, or start the server with --sample all",
                 )
+            if copy.is_from_duckdb and result.heading.reads_records:
+                self._listed_types.check(self._variables.current, result.heading.column_types)
             writer = CopyWriter(copy, result.heading.columns)
             self._client.send(writer.start)
             count = result.send_rows(self._client.send, 0, writer.row)
@@ -317,7 +321,9 @@ class PgConversation:
             or self._ask_child(request, check)
         )
         self._running = result = PortalResult(replies)
-        if result.heading.reads_records and portal.values is not None:
+        if not result.heading.reads_records:
+            self._listed_types.note(request.variables, result.heading.column_types)
+        elif portal.values is not None:
             try:
                 self._commands.note_read()
             except PgError:

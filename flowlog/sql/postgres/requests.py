@@ -52,6 +52,8 @@ class ResultHeading(msgspec.Struct, frozen=True, tag=True):
     parameter_types: list[int]
     reads_records: bool = False
     """Whether the statement reads a topic or a table."""
+    column_types: dict[str, int] = {}
+    """An OID by the full name of each column of a topic or table that the result lists or sends."""
 
 
 class DataRows(msgspec.Struct, frozen=True, tag=True):

@@ -35,6 +35,7 @@ from .conversation import PgConversation
 from .errors import FatalPgError, PgError, SqlState, as_pg_error
 from .portals import Replies
 from .requests import ChildReply, StatementRequest
+from .transfers import ListedTypes
 from .variables import Dialect, SessionVariables
 
 log: Final = logging.getLogger("flowlog.sql")
@@ -70,6 +71,7 @@ class SqlServer:
         """Raises `ConfigError`."""
         host = parse_http(address, "--listen")[0]
         self._admission = ClientAdmission(settings, is_loopback=is_loopback(host))
+        self._listed_types = ListedTypes()
         self._listener = listen(address, flag="--listen", protocol="SQL")
         self.port: int = self._listener.getsockname()[1]
         shown = join_address("localhost" if host in ANY_ADDRESS else host, self.port)
@@ -151,7 +153,9 @@ class SqlServer:
         login = self._admission.log_in(client, startup["user"])
         client.deadline_s = None
         variables = SessionVariables(startup, self._limits.seconds, self._dialect)
-        conversation = PgConversation(client, variables, partial(self._run, login))
+        conversation = PgConversation(
+            client, variables, partial(self._run, login), self._listed_types
+        )
         key = secrets.randbits(63).to_bytes(8)  # Its first half is shown as a process id.
         with self._lock:
             if len(self._conversations) >= self._limits.connections:

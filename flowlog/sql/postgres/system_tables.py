@@ -246,6 +246,8 @@ class SystemTables:
         self._session, self._connection = session, session.connection
         self._variables = variables
         self._made: set[str] = set()
+        self.listed_types: dict[str, int] = {}
+        """The OID of each listed column, by its full name."""
         self._schema = PUBLIC if is_postgres(variables) else MAIN
 
     def create(self, text: str) -> None:
@@ -325,7 +327,8 @@ class SystemTables:
         for oid, shown_schema, name in wanted:
             schema = MAIN if shown_schema == self._schema else shown_schema
             try:
-                self._insert("fields", self._columns(oid, quoted(schema, name), query))
+                self._insert("fields", rows := self._columns(oid, quoted(schema, name), query))
+                self.listed_types |= {quoted(schema, name, row[2]): row[3] for row in rows}
             except FlowlogError as error:
                 if len(wanted) == 1 or error.code not in ("NOT_ALLOWED", "INVALID_RECORD"):
                     raise

@@ -1,14 +1,16 @@
 """`flowlog sql --listen`: parses PostgreSQL's COPY TO STDOUT, DECLARE CURSOR and FETCH.
 
-It also encodes the rows of a COPY as text, CSV or binary.
+It also encodes the rows of a COPY as text, CSV or binary, and guards the types of a binary one.
 """
 
 from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Sequence
+import threading
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from . import messages
@@ -16,7 +18,9 @@ from .errors import PgError, SqlState
 from .messages import MessageFields
 from .requests import PgColumn
 from .tokens import tokens, unquoted
+from .types import BY_OID
 
+LISTED_COLUMNS_MAX: Final = 200_000
 _BINARY_START: Final = b"PGCOPY\n\xff\r\n\0" + bytes(8)
 _TEXT_ESCAPES: Final = dict(zip(b"\\\b\f\n\r\t\v", b"\\bfnrtv", strict=True))
 _OPTIONS: Final = re.compile(
@@ -29,12 +33,13 @@ _OPTIONS: Final = re.compile(
 class CopyOut:
     """A parsed COPY TO STDOUT statement, which encodes its rows for the client.
 
-    `form` is binary, csv or text.
+    `form` is binary, csv or text. Only DuckDB puts it in double quotes, as `is_from_duckdb` notes.
     """
 
     query: str
     form: str
     has_header: bool
+    is_from_duckdb: bool
 
     @property
     def formats(self) -> list[int]:
@@ -98,6 +103,43 @@ class CopyWriter:
         return (messages.copy_data(data) if data else b"") + messages.COPY_DONE
 
 
+class ListedTypes:
+    """The types that the catalogue last listed for columns, for all connections of a server.
+
+    DuckDB lists them once, and then decodes each binary COPY by them, on any of its connections.
+    It would take an integer's bytes for a float. Clients are told apart by user and application.
+    """
+
+    def __init__(self) -> None:
+        self._oids: dict[int, int] = {}
+        """By the hash of the client and the column, with the last listed at the end."""
+        self._lock = threading.Lock()
+
+    def note(self, variables: Mapping[str, str], types: Mapping[str, int]) -> None:
+        with self._lock:
+            for column, oid in types.items():
+                self._oids.pop(key := _key(variables, column), None)
+                self._oids[key] = oid
+            for key in list(islice(self._oids, max(0, len(self._oids) - LISTED_COLUMNS_MAX))):
+                del self._oids[key]
+
+    def check(self, variables: Mapping[str, str], types: Mapping[str, int]) -> None:
+        """Raise `PgError` if a column is about to be sent with another type than was listed."""
+        for column, oid in types.items():
+            if (listed := self._oids.get(_key(variables, column), oid)) != oid:
+                raise PgError(
+                    SqlState.BAD_DATA,
+                    f"{column} was listed as {BY_OID[listed].sql_name},"
+                    f" but is {BY_OID[oid].sql_name} in this query",
+                    "run CALL pg_clear_cache() in DuckDB; if that does not help, declare the"
+                    " topic's types, or start the server with --sample all",
+                )
+
+
+def _key(variables: Mapping[str, str], column: str) -> int:
+    return hash((variables["session_authorization"], variables["application_name"], column))
+
+
 def read_copy(text: str) -> CopyOut:
     """Parse a COPY statement. Raises `PgError`."""
     found = list(tokens(text))
@@ -110,11 +152,12 @@ def read_copy(text: str) -> CopyOut:
         source = text[found[1].start() : found[ends[-1] - 1].end()]
         form = (options["form"] or options["old_form"] or "text").strip()
         has_header = bool(options["header"] or options["old_header"])
+        is_from_duckdb = '"binary"' in options[0]
         if not (has_header and form == "binary"):
             if words[1] == "(" and words[ends[-1] - 1] == ")":
-                return CopyOut(source[1:-1], form, has_header)
+                return CopyOut(source[1:-1], form, has_header, is_from_duckdb)
             if ends[-1] == 2 or (ends[-1] == 4 and words[2] == "."):
-                return CopyOut(f"select * from {source}", form, has_header)
+                return CopyOut(f"select * from {source}", form, has_header, is_from_duckdb)
     hint = "write COPY (query) TO STDOUT, with no options but FORMAT and HEADER"
     raise PgError(SqlState.NOT_SUPPORTED, "this form of COPY is not supported", hint)
 

@@ -83,6 +83,7 @@ class TranslatedStatement:
         self._path = path
         self._parameters: dict[int, Value | None] = {}
         self._columns: list[NamedValue] = []
+        self._tables: list[Table] = []
         query.rewrite = lambda: self._fitting_translation().sql
 
     def bind(self, parameters: BoundParameters, values: Any) -> None:
@@ -103,6 +104,16 @@ class TranslatedStatement:
             (name, BY_NAME[value.type], _output(value, f"#{number}"))
             for number, (name, value) in enumerate(self._columns, 1)
         ]
+
+    def sent_types(self) -> dict[str, int]:
+        """The OID of each column of a table that the result has with the same name and type."""
+        sent = {(name, value.type) for name, value in self._columns}
+        return {
+            f"{table.sql}.{quoted(name)}": BY_NAME[value.type].oid
+            for table in self._tables
+            for name, value in table.columns
+            if (name, value.type) in sent
+        }
 
     def _read_types(self, parameters: BoundParameters) -> None:
         for number, variable in parameters.variables.items():
@@ -132,7 +143,7 @@ class TranslatedStatement:
             sampled = [source for source in self._query.catalog.topics if source.is_sampled]
             if not (found.reads_outer_name and sampled):
                 check_odd_values(self._query.catalog.sources.values(), self._text)
-                self._columns = found.columns
+                self._columns, self._tables = found.columns, list(found.tables.values())
                 return found
             for topic in sampled:  # The name may be that of a rare field of the inner topic.
                 topic.learn_all()

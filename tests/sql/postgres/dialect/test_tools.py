@@ -1,15 +1,17 @@
 """Dashboards and data frame libraries on `--dialect postgres`, with their default settings."""
 
 import re
+import struct
 import subprocess
 import sys
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
 import psycopg
 import pytest
 import sqlalchemy as sa
 
-from flowlog.client.topics import NewTopic, create_topic
+from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.sql.postgres.dialect import statement
 from flowlog.sql.postgres.dialect.statement import TranslatedStatement
 from tests.frames.logs import START_MS, cluster_of, write
@@ -239,6 +241,34 @@ def test_copy_sends_the_bytes_of_postgresql(server, real, options):
         assert copied(connection) == copied(real)
         with pytest.raises(psycopg.errors.FeatureNotSupported, match="COPY"):
             connection.execute("copy hosts from stdin")
+
+
+def test_duckdb_never_gets_a_column_in_another_type_than_was_listed(server, flowlog_broker):
+    def list_columns(connection):
+        connection.execute("select atttypid from pg_attribute where attrelid = 'sizes'::regclass")
+
+    def copied(columns, form='"binary"'):
+        text = f'COPY (SELECT {columns} FROM "public"."sizes") TO STDOUT (FORMAT {form})'
+        with scanning.cursor().copy(text) as copy:
+            return b"".join(copy)
+
+    cluster = cluster_of(flowlog_broker)
+    create_topic(cluster, NewTopic("sizes", 1))
+    with ExitStack() as stack:
+        stack.callback(delete_topic, cluster, "sizes")
+        listing, scanning, other = (
+            stack.enter_context(connect(server, application_name=name)) for name in ("", "", "psql")
+        )
+        write(flowlog_broker, "sizes", [{"n": 7, "m": 1}])
+        list_columns(listing)
+        assert struct.pack("!q", 7) in copied('"n"')
+        write(flowlog_broker, "sizes", [{"n": 7.5, "m": 1}])
+        list_columns(other)
+        with pytest.raises(psycopg.DataError, match="listed as bigint, but is double precision"):
+            copied('"n"')
+        assert all([copied('"m"'), copied("n::text"), copied('"n"', "binary")])
+        list_columns(listing)
+        assert struct.pack("!d", 7.5) in copied('"n"')
 
 
 def test_a_named_cursor_fetches_in_parts(server):
