@@ -26,8 +26,9 @@ from ...result_cells import json_text
 from ...session import Query
 from ..errors import PgError, SqlState
 from ..parameters import BoundParameters
-from ..system_tables import PUBLIC
+from ..search_path import SearchPath
 from ..types import BY_NAME, JSON, PgType, pg_type
+from ..variables import PUBLIC
 from .conversions import known
 from .odd_values import check_odd_values
 from .parsing import parse
@@ -75,10 +76,14 @@ _cache: Final[dict[str, Translation]] = {}
 class TranslatedStatement:
     """A query in PostgreSQL's dialect. The methods raise `FlowlogError`."""
 
-    def __init__(self, connection: Any, query: Query, text: str) -> None:
+    def __init__(
+        self, connection: Any, query: Query, text: str, path: SearchPath | None = None
+    ) -> None:
         self._connection, self._query, self._text = connection, query, text
+        self._path = path
         self._parameters: dict[int, Value | None] = {}
         self._columns: list[NamedValue] = []
+        self._tables: list[Table] = []
         query.rewrite = lambda: self._fitting_translation().sql
 
     def bind(self, parameters: BoundParameters, values: Any) -> None:
@@ -99,6 +104,16 @@ class TranslatedStatement:
             (name, BY_NAME[value.type], _output(value, f"#{number}"))
             for number, (name, value) in enumerate(self._columns, 1)
         ]
+
+    def sent_types(self) -> dict[str, int]:
+        """The OID of each column of a table that the result has with the same name and type."""
+        sent = {(name, value.type) for name, value in self._columns}
+        return {
+            f"{table.sql}.{quoted(name)}": BY_NAME[value.type].oid
+            for table in self._tables
+            for name, value in table.columns
+            if (name, value.type) in sent
+        }
 
     def _read_types(self, parameters: BoundParameters) -> None:
         for number, variable in parameters.variables.items():
@@ -128,7 +143,7 @@ class TranslatedStatement:
             sampled = [source for source in self._query.catalog.topics if source.is_sampled]
             if not (found.reads_outer_name and sampled):
                 check_odd_values(self._query.catalog.sources.values(), self._text)
-                self._columns = found.columns
+                self._columns, self._tables = found.columns, list(found.tables.values())
                 return found
             for topic in sampled:  # The name may be that of a rare field of the inner topic.
                 topic.learn_all()
@@ -146,7 +161,7 @@ class TranslatedStatement:
                 continue
             alone = table.copy()
             alone.set("joins", None)
-            alone.set("db", None)
+            alone.set("db", exp.to_identifier(PUBLIC))
             selection = exp.select("*").from_(alone)
             sql = ""
             for condition in _parts_of_and(select.args["where"].this):
@@ -186,6 +201,8 @@ class TranslatedStatement:
 
     def _table(self, name: TableName) -> Table:
         schema = None if name[0] in (None, PUBLIC, MAIN) else name[0]
+        if name[0] is None and self._path:
+            schema = self._path.app_of(name[1])
         catalog, wanted = self._query.catalog, [(schema or MAIN).lower(), name[1].lower()]
         while True:
             for place, source in catalog.sources.items():
