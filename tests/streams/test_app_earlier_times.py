@@ -188,3 +188,21 @@ def test_a_backfill_counts_old_lines():
         send(t, "lines", LINES[::30])
         t.deploy(counted(["added"]))
         assert [record.value for record in t.read("added")] == [2] * 59
+
+
+def test_a_backlog_of_lines_is_not_late_beside_a_topic_whose_times_need_no_step():
+    app = fl.App("logs")
+    lines, events = app.topic("lines", value=int), app.topic("events", value=int)
+
+    @app.stream(lines)
+    def parse(line: int) -> int:
+        return fl.rec(1, timestamp=line)
+
+    parse.merge(events).count(name="counts", window=fl.tumbling("1m"), emit="close").to("out")
+    with app.test() as t:
+        for time_ms in LINES[::60]:
+            t._worker.write("events", (b"web", b"1", time_ms, None, None))
+            t._worker.write("lines", (b"web", b"%d" % time_ms, NOW, None, None))
+        t._worker.run_in_batches()
+        t.finish()
+        assert closed(t) == [2] * 60

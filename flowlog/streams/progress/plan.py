@@ -114,6 +114,7 @@ class Plan:
     needs_time: one of its steps, or one downstream, depends on time.
     waits_for_time: such a step goes by the time of all input, and not by that of each key.
     streams: the inputs from other programs that move its time, unless nothing else does.
+    backdated_streams: those of them whose records a function of the task may give earlier times.
     plain_writes: the sorted topics that get records of its only input at once.
     tables: the inputs that move no time.
     lookups: those of them whose rows are only looked up, so readers need not hear of them.
@@ -129,6 +130,7 @@ class Plan:
     needs_time: bool
     waits_for_time: bool
     streams: Collection[str]
+    backdated_streams: Collection[str]
     plain_writes: Collection[str]
     tables: Collection[str]
     lookups: Collection[str]

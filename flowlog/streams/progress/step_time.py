@@ -43,11 +43,11 @@ class StepTime:
     __slots__ = (
         "_delay_ms",
         "_input_ms",
-        "_is_in_order",
         "_latest_ms",
         "_least_ms",
         "_on_begin",
         "_period_ms",
+        "is_in_order",
         "is_on",
         "time_ms",
     )
@@ -64,7 +64,8 @@ class StepTime:
         """Whether the step has ever given a record an earlier time."""
         self.time_ms = -1
         """The task's time for the steps behind. They subtract the delay of earlier steps themselves."""
-        self._is_in_order, self._delay_ms = is_in_order, delay_ms
+        self.is_in_order = is_in_order
+        self._delay_ms = delay_ms
         self._on_begin = on_begin
         self._latest_ms = self._input_ms = -1
         """The greatest time that the step has given, and the greatest that those records had before."""
@@ -89,7 +90,7 @@ class StepTime:
             self._least_ms = time_ms
         if time_ms > self._latest_ms:
             self._latest_ms = time_ms
-            if self._is_in_order and time_ms > self.time_ms:
+            if self.is_in_order and time_ms > self.time_ms:
                 self.time_ms = time_ms
         return self.time_ms if self.time_ms < stream_time_ms else stream_time_ms
 

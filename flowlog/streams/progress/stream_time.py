@@ -57,9 +57,11 @@ class _Reached(Struct, gc=False):
 class InputClock:
     """The greatest event time of a partition that the task reads directly."""
 
-    __slots__ = ("cap_ms", "progress", "time_ms", "topic")
+    __slots__ = ("_may_be_backdated", "cap_ms", "progress", "time_ms", "topic")
 
-    def __init__(self, topic: InputTopic, time_ms: int) -> None:
+    def __init__(self, topic: InputTopic, time_ms: int, *, may_be_backdated: bool = False) -> None:
+        """`may_be_backdated`: a step may give its records earlier times, which only the first one shows."""
+        self._may_be_backdated = may_be_backdated
         self.topic, self.progress, self.time_ms = topic, topic.progress, time_ms
         self.cap_ms = -1
         """How far the next batch may move stream time."""
@@ -68,6 +70,8 @@ class InputClock:
     def limit_ms(self) -> int:
         """How far stream time may go. The next record counts, because it is in the partition."""
         if self.progress.buffered_count:
+            if self.time_ms < 0 and self._may_be_backdated:
+                return -1
             return max(self.time_ms, self.topic.believed_head_ms)
         return EVERYTHING if self.progress.is_silent else self.time_ms
 

@@ -95,7 +95,11 @@ class TaskProgress:
                 saved.is_idle or topic in saved.silent,
             )
         self._clocks = {
-            topic: InputClock(buffers[topic], saved.clocks.get(topic, saved.stream_time_ms))
+            topic: InputClock(
+                buffers[topic],
+                saved.clocks.get(topic, saved.stream_time_ms),
+                may_be_backdated=topic in plan.backdated_streams,
+            )
             for topic in plan.streams
         }
         self._silent_at_start = {topic for topic in self._clocks if self.inputs[topic].was_silent}

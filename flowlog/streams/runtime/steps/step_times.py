@@ -42,9 +42,7 @@ class StepTimes:
         self.is_on = False
         """Whether any step has given a record an earlier time."""
         self._stage_of = stage_of
-        self._steps = {
-            step.name: step for step in _functions_in(sub_topology) if may_backdate(step)
-        }
+        self._steps = {step.name: step for step in _functions_in(sub_topology)}
         self._before: dict[Node, list[StepTime]] = {}
         self._before_topic: dict[str, list[StepTime]] = {}
         self._timed: dict[str, list[StoreNode]] = {}
@@ -94,9 +92,10 @@ class StepTimes:
         used_ms = -1
         for stage in map(self._stage_of, self._timed[step]):
             self.note_rows(stage)
-            used_ms = max(used_ms, self.time_of(stage.node, stream_time_ms))
-            if stage.now_ms >= 0:  # A backfill's records come with earlier stream times.
+            if stage.now_ms >= 0:
                 used_ms = max(used_ms, stage.now_ms + (stage.delay_ms or 0))
+            if own.is_in_order:  # The earlier records of its batch count, wherever that began.
+                used_ms = max(used_ms, self.time_of(stage.node, stream_time_ms))
         return used_ms
 
     # Times
@@ -167,10 +166,10 @@ def _least(times: Collection[StepTime], time_ms: int) -> int:
 
 
 def _functions_in(sub_topology: SubTopology) -> list[Node]:
-    """The task's steps that may return `fl.rec`, each after those before it."""
+    """The task's steps that may give records earlier times, each after those before it."""
     roots = [source.node for source in sub_topology.entries]
     own = set[Node]().union(*(steps_behind(sub_topology, root) for root in roots))
-    return [step for step in in_order(roots) if step in own and step.emits_results]
+    return [step for step in in_order(roots) if step in own and may_backdate(step)]
 
 
 def _is_unused(node: Node, stores: Mapping[str, Store], last: TaskPosition) -> bool:

@@ -120,7 +120,8 @@ def backdated_ms(node: Node, pick: Callable[[list[int]], int]) -> int:
 
 def may_backdate(node: Node) -> bool:
     """Whether a function of the user's may give its results earlier times, which later steps go by."""
-    return is_awaited(node) and node.in_view is None and node.events is None
+    is_own_function = node.emits_results and node.in_view is None and node.events is None
+    return is_own_function and node.code.function is not None and is_awaited(node)
 
 
 def awaited_backdating_ms(node: Node) -> int:

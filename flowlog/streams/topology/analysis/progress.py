@@ -25,7 +25,15 @@ from flowlog.streams.topology.topology import (
     Topology,
 )
 
-from .delays import backdated_ms, holders, is_awaited, outlasts_silence, waits_for_stream_time
+from .calls import steps_behind
+from .delays import (
+    backdated_ms,
+    holders,
+    is_awaited,
+    may_backdate,
+    outlasts_silence,
+    waits_for_stream_time,
+)
 from .joined_rows import has_independent_writers
 from .loops import inputs_behind, waiting_pairs
 from .used_fields import time_fields
@@ -78,6 +86,11 @@ def plan_progress(
             if source.moves_time and not source.is_repartition and source.topic.name in topics
             if sub_topology.shares_time
         ],
+        backdated_streams={
+            source.topic.name
+            for source in sub_topology.sources
+            if any(map(may_backdate, steps_behind(sub_topology, source.node)))
+        },
         plain_writes=[
             written.topic.name
             for written in sub_topology.writes
