@@ -103,20 +103,20 @@ if TYPE_CHECKING:
     from flowlog.running.client import Client as Client
     from flowlog.running.summary import RunSummary as RunSummary
     from flowlog.streams.aggregates.aggregation import agg as agg
-    from flowlog.streams.aggregates.aggregation import collect as collect
-    from flowlog.streams.aggregates.aggregation import count as count
-    from flowlog.streams.aggregates.aggregation import count_distinct as count_distinct
-    from flowlog.streams.aggregates.aggregation import distinct as distinct
-    from flowlog.streams.aggregates.aggregation import earliest as earliest
-    from flowlog.streams.aggregates.aggregation import first as first
-    from flowlog.streams.aggregates.aggregation import last as last
-    from flowlog.streams.aggregates.aggregation import latest as latest
-    from flowlog.streams.aggregates.aggregation import max as max
-    from flowlog.streams.aggregates.aggregation import mean as mean
-    from flowlog.streams.aggregates.aggregation import min as min
-    from flowlog.streams.aggregates.aggregation import quantile as quantile
-    from flowlog.streams.aggregates.aggregation import sum as sum
-    from flowlog.streams.aggregates.aggregation import top as top
+    from flowlog.streams.aggregates.columns.collect import collect as collect
+    from flowlog.streams.aggregates.columns.count import count as count
+    from flowlog.streams.aggregates.columns.distinct import count_distinct as count_distinct
+    from flowlog.streams.aggregates.columns.distinct import distinct as distinct
+    from flowlog.streams.aggregates.columns.quantile import quantile as quantile
+    from flowlog.streams.aggregates.columns.single_values import first as first
+    from flowlog.streams.aggregates.columns.single_values import last as last
+    from flowlog.streams.aggregates.columns.single_values import max as max
+    from flowlog.streams.aggregates.columns.single_values import min as min
+    from flowlog.streams.aggregates.columns.sums import mean as mean
+    from flowlog.streams.aggregates.columns.sums import sum as sum
+    from flowlog.streams.aggregates.columns.timed_values import earliest as earliest
+    from flowlog.streams.aggregates.columns.timed_values import latest as latest
+    from flowlog.streams.aggregates.columns.top import top as top
     from flowlog.streams.api.event_sourcing import Aggregate as Aggregate
     from flowlog.streams.api.indexes import Index as Index
     from flowlog.streams.api.indexes import Ranking as Ranking
@@ -218,37 +218,37 @@ _HOMES = {
     "avro": "streams.serdes.formats.public",
     "calendar": "streams.windows.calendar",
     "changes": "streams.windows.emit",
-    "collect": "streams.aggregates.aggregation",
-    "count": "streams.aggregates.aggregation",
-    "count_distinct": "streams.aggregates.aggregation",
+    "collect": "streams.aggregates.columns.collect",
+    "count": "streams.aggregates.columns.count",
+    "count_distinct": "streams.aggregates.columns.distinct",
     "custom_windows": "streams.windows.kinds",
     "debezium": "streams.serdes.formats.public",
     "debezium_key": "streams.serdes.formats.public",
-    "distinct": "streams.aggregates.aggregation",
+    "distinct": "streams.aggregates.columns.distinct",
     "dlq": "streams.on_error",
-    "earliest": "streams.aggregates.aggregation",
+    "earliest": "streams.aggregates.columns.timed_values",
     "every": "streams.windows.emit",
-    "first": "streams.aggregates.aggregation",
+    "first": "streams.aggregates.columns.single_values",
     "float64": "streams.serdes.serde",
     "hopping": "streams.windows.kinds",
     "int32": "streams.serdes.serde",
     "int64": "streams.serdes.serde",
     "json_schema": "streams.serdes.formats.public",
-    "last": "streams.aggregates.aggregation",
-    "latest": "streams.aggregates.aggregation",
-    "max": "streams.aggregates.aggregation",
-    "mean": "streams.aggregates.aggregation",
-    "min": "streams.aggregates.aggregation",
+    "last": "streams.aggregates.columns.single_values",
+    "latest": "streams.aggregates.columns.timed_values",
+    "max": "streams.aggregates.columns.single_values",
+    "mean": "streams.aggregates.columns.sums",
+    "min": "streams.aggregates.columns.single_values",
     "msgpack": "streams.serdes.formats.public",
     "protobuf": "streams.serdes.formats.public",
-    "quantile": "streams.aggregates.aggregation",
+    "quantile": "streams.aggregates.columns.quantile",
     "rec": "streams.records",
     "retry": "streams.functions.call_options",
     "serde": "streams.serdes.formats.public",
     "session": "streams.windows.kinds",
     "sliding": "streams.windows.kinds",
-    "sum": "streams.aggregates.aggregation",
-    "top": "streams.aggregates.aggregation",
+    "sum": "streams.aggregates.columns.sums",
+    "top": "streams.aggregates.columns.top",
     "tumbling": "streams.windows.kinds",
 }
 

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.aggregates.aggregation import ReadyAggregation
-from flowlog.streams.aggregates.parts import ACCURACY
+from flowlog.streams.aggregates.columns.quantile import ACCURACY
 from flowlog.streams.errors import StateError
 
 

@@ -53,7 +53,7 @@ def test_a_sum_of_rows_does_not_lose_small_floats_beside_a_large_one():
         return app, app.table(rows, by=lambda _: "all", name="totals", agg=agg)
 
     with pytest.MonkeyPatch.context() as patch:  # Earlier releases store only the rounded sums.
-        patch.setattr("flowlog.streams.aggregates.aggregation.types_in", lambda _: ())
+        patch.setattr("flowlog.streams.aggregates.columns.sums.types_in", lambda _: ())
         earlier, _ = make()
     app, totals = make()
     with earlier.test() as driver:

@@ -36,6 +36,7 @@ _RETRIES_WITH_STATE = {
     "(app_services and test_mistakes_are_reported_when_the_step_is_declared)": "asserts a refusal",
 }
 _SEND_TO_TABLE = {"test_a_client_that_sends_to_a_table_is_pointed": "asserts a refusal"}
+_PATCHES_SUMS = {"test_a_sum_of_rows_does_not_lose_small_floats": "patches an internal function"}
 OUTDATED_TESTS = {
     "f987fd9": {
         "test_a_topic_is_a_table_of_its_latest_values": "asserts that there is no changelog",
@@ -62,19 +63,19 @@ OUTDATED_TESTS = {
         **_RETRIES_WITH_STATE,
         **_REWORDED,
         "test_a_computed_table_has_no_history": "asserts a refusal",
-        "test_a_sum_of_rows_does_not_lose_small_floats": "patches an internal function",
+        **_PATCHES_SUMS,
     },
     "c0eaebdb": {
         **_SEND_TO_TABLE,
         **_RETRIES_WITH_STATE,
         **_REWORDED,
-        "test_a_sum_of_rows_does_not_lose_small_floats": "patches an internal function",
+        **_PATCHES_SUMS,
         "test_a_global_table_does_not_wait": "asserts an error's words",
         "test_a_list_is_not_read_from_its_start_again": "asserts the size of an internal cache",
         "(test_mistakes_are_refused_at_the_declaration and takes and fl.agg)": "asserts a refusal",
     },
-    "591d001a": _RETRIES_WITH_STATE | _SEND_TO_TABLE,
-    "ebe4f5be": _SEND_TO_TABLE,
+    "591d001a": _RETRIES_WITH_STATE | _SEND_TO_TABLE | _PATCHES_SUMS,
+    "ebe4f5be": _SEND_TO_TABLE | _PATCHES_SUMS,
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
 

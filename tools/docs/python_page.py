@@ -29,7 +29,7 @@ SECTIONS: Final = {
     "Streams and tables": ("stream", "table"),
     "Inside a step": ("context", "records"),
     "Windows": ("kinds", "calendar", "emit"),
-    "Aggregates": ("aggregation",),
+    "Aggregates": (),
     "Queries": ("reading", "indexes", "ranking_feed"),
     "Binary numbers": ("serde",),
     "Connectors": (),
@@ -49,6 +49,8 @@ SECTIONS: Final = {
     "Other": (),
 }
 """The last part of the names of the modules whose objects each section shows."""
+PACKAGES: Final = {"flowlog.io.": "Connectors", "flowlog.streams.aggregates.": "Aggregates"}
+"""The packages whose objects are all in one section."""
 REACHED: Final = {
     "running.worker_processes": ("Workers",),
     "streams.api.stream": ("StreamFunction",),
@@ -79,6 +81,14 @@ CONSTANTS: Final = {
 }
 
 
+def _section_of(module: str) -> str:
+    for package, title in PACKAGES.items():
+        if module.startswith(package):
+            return title
+    last_part = module.rpartition(".")[2]
+    return next((title for title in SECTIONS if last_part in SECTIONS[title]), "Other")
+
+
 def blocks() -> Iterator[str]:
     objects = {f"fl.{name}": getattr(flowlog, name) for name in flowlog._HOMES}
     objects |= {f"fl.testing.{name}": getattr(testing, name) for name in testing._HOMES}
@@ -92,9 +102,7 @@ def blocks() -> Iterator[str]:
         objects |= {name: getattr(import_module(f"flowlog.{module}"), name) for name in names}
     sections: dict[str, list[str]] = {title: [] for title in SECTIONS}
     for name, value in objects.items():
-        module = value.__module__.rpartition(".")[2]
-        title = next((one for one in SECTIONS if module in SECTIONS[one]), "Other")
-        sections["Connectors" if value.__module__.startswith("flowlog.io.") else title].append(name)
+        sections[_section_of(value.__module__)].append(name)
     sections = {title: names for title, names in sections.items() if names}
     # Anchors ignore case, and `fl.Rec` is not `fl.rec`.
     headings = {name: "class " * inspect.isclass(one) + name for name, one in objects.items()}

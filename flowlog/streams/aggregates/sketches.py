@@ -1,8 +1,6 @@
-"""The bounded summaries (sketches) behind the aggregates `fl.count_distinct` and `fl.top`.
+"""The sketch behind `fl.count_distinct`: plain data that does not depend on the order of records or merges.
 
-Both are plain data, and neither depends on the order of records or merges.
-
-A distinct count is a HyperLogLog of 4,096 registers. The low 12 bits of a value's hash choose a
+It is a HyperLogLog of 4,096 registers. The low 12 bits of a value's hash choose a
 register, which keeps the highest rank (leading zeros plus one) of the other 52. The registers and
 the hash are stored formats, so they are defined here; the package `datasketch` estimates the count.
 
@@ -11,18 +9,15 @@ That package is pure Python, so unlike Apache's `datasketches` it runs on every 
 
 from __future__ import annotations
 
-from bisect import insort
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from hashlib import blake2b
-from heapq import nlargest
 from typing import Any, Final
 from uuid import UUID
 
 from flowlog.base.extras import require
-from flowlog.streams.serdes.serde import Serde
 
 _PRECISION: Final = 12
 REGISTER_COUNT: Final = 1 << _PRECISION
@@ -115,45 +110,3 @@ def count_estimator() -> Callable[[Registers], int]:
         return round(float(sketch(reg=ranks).count()))
 
     return estimate
-
-
-Ranking = list[tuple[Any, bytes]]
-"""Scores and encoded values, lowest first. Equal scores are ordered by those bytes."""
-
-
-class Top:
-    """The implementation of one `fl.top`, which keeps the `size` values with the highest scores.
-
-    Its methods update, merge and read the state, a `Ranking`. Values are kept encoded, so no other
-    step can change them.
-    """
-
-    def __init__(self, size: int, serde: Serde[Any]) -> None:
-        self._size = size
-        self._serde = serde
-
-    def add(self, ranking: Ranking, score: Any, value: Any) -> Ranking:
-        """The ranking with one more value; the given one is not changed."""
-        if score != score or (len(ranking) == self._size and score < ranking[0][0]):
-            return ranking
-        ranking = ranking.copy()
-        insort(ranking, (score, self._serde.encode(value)))
-        return ranking[-self._size :]
-
-    def add_group(self, ranking: Ranking, scores: list[Any], records: list[Any]) -> Ranking:
-        """Like `add`. Each record is a decoder and its bytes; only the best are decoded."""
-        lowest = nlargest(self._size, scores)[-1]
-        if len(ranking) == self._size:
-            lowest = max(lowest, ranking[0][0])
-        for score, (decode, encoded) in zip(scores, records, strict=True):
-            if score >= lowest:
-                ranking = self.add(ranking, score, decode(encoded))
-        return ranking
-
-    def merge(self, first: Ranking, second: Ranking) -> Ranking:
-        """The best of both."""
-        return sorted(first + second)[-self._size :]
-
-    def result(self, ranking: Ranking) -> list[Any]:
-        """The values, highest score first."""
-        return [self._serde.decode(encoded) for _, encoded in reversed(ranking)]

@@ -11,7 +11,8 @@ from typing import Any
 
 import msgspec
 
-from flowlog.streams.aggregates.aggregation import GROUP_KEY, Aggregation, ReadyAggregation
+from flowlog.streams.aggregates.aggregation import Aggregation, ReadyAggregation
+from flowlog.streams.aggregates.columns.group_key import GROUP_KEY
 from flowlog.streams.api import row_steps
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.topology.graph.nodes import (

@@ -20,6 +20,11 @@ import msgspec
 
 from flowlog.schema.model import DECIMAL_PRECISION
 from flowlog.streams.aggregates import aggregation as fl
+from flowlog.streams.aggregates.columns.count import Count
+from flowlog.streams.aggregates.columns.distinct import ExactDistinct
+from flowlog.streams.aggregates.columns.single_values import Max, Min
+from flowlog.streams.aggregates.columns.summary import Summary
+from flowlog.streams.aggregates.columns.sums import Sum
 from flowlog.streams.state.index_values import encode_value
 from flowlog.streams.topology.graph.nodes.changes import one_spelling
 
@@ -349,20 +354,20 @@ class _Planner:
         if name == _DISTINCT:
             is_floating = value.type.is_floating  # A set would hold each NaN.
             counted = _computed("sorted", encode_value, BLOB, value) if is_floating else value
-            return self._keep("distinct", counted, BIGINT)
+            return self._keep(ExactDistinct, counted, BIGINT)
         if isinstance(summary := called.function.bound, summaries.Summary):
             result = self._summarized(called, summary)
         elif isinstance(summary, summaries.First):
             by = order_of(
                 [SortKey(arg, *way) for arg, way in zip(args[1:], summary.ways, strict=True)]
             )
-            result = call("list_extract", self._at_extreme("min", value, by), constant(1))
+            result = call("list_extract", self._at_extreme(Min, value, by), constant(1))
         elif name in _OF_PAIRS:
             result = self._of_pairs(name, *args)
         elif name in ("min", "max", "any_value"):
-            result = self._extreme("max" if name == "max" else "min", value)
+            result = self._extreme(Max if name == "max" else Min, value)
         elif name.startswith("arg_"):
-            result = self._at_extreme(name.removeprefix("arg_"), *args)
+            result = self._at_extreme(Max if name == "arg_max" else Min, *args)
         else:
             result = self._of_sums(name, value, kind)
             if kind.nullable:
@@ -377,10 +382,10 @@ class _Planner:
     def count(self, value: Expr | None) -> Expr:
         """The number of rows in which it is not NULL."""
         if value is None or not (value.type.nullable or self._source.may_be_none):
-            return self._keep("count", None, BIGINT)
+            return self._keep(Count, None, BIGINT)
         if not value.type.is_ordered:
             value = _computed("present", "True", BOOLEAN, value)
-        return self._keep("count", value, BIGINT)
+        return self._keep(Count, value, BIGINT)
 
     def _count_if(self, condition: Expr) -> Expr:
         return self.count(call("case", condition, constant(True)))
@@ -396,18 +401,18 @@ class _Planner:
         if value.type.kind == "interval":
             days = _computed("days", times.whole_days, HUGEINT, value)
             micros = _computed("microseconds", "{0} // times.MICROSECOND", HUGEINT, value)
-            sums = (self._keep("sum", part, HUGEINT) for part in (days, micros))
+            sums = (self._keep(Sum, part, HUGEINT) for part in (days, micros))
             return _computed(name, _mean_length, kind, self.count(value), *sums)
         if value.type.is_floating and name in ("sum", "avg"):
-            total = _computed("double", float, DOUBLE, self._keep("sum", value, DOUBLE))
+            total = _computed("double", float, DOUBLE, self._keep(Sum, value, DOUBLE))
             return total if name == "sum" else call("/", total, self.count(value))
         whole, unit = _as_integer(value)
-        total = self._keep("sum", whole, HUGEINT)
+        total = self._keep(Sum, whole, HUGEINT)
         if name == "sum":
             return total if value.type.is_integer else _as_decimal(total, kind)
         if name == "avg":
             return _computed(name, lambda s, n: s / (n * unit), DOUBLE, total, self.count(value))
-        squares = self._keep("sum", _computed("square", "{0} * {0}", HUGEINT, whole), HUGEINT)
+        squares = self._keep(Sum, _computed("square", "{0} * {0}", HUGEINT, whole), HUGEINT)
         return _computed(name, _spread(name, unit), DOUBLE, self.count(value), total, squares)
 
     def _of_pairs(self, name: str, *values: Expr) -> Expr:
@@ -417,26 +422,26 @@ class _Planner:
             _computed(f"pair {code}", code.replace("y", "{0}").replace("x", "{1}"), HUGEINT, y, x)
             for code in ("y", "x", "y * y", "x * x", "y * x")
         ]
-        count, sums = self.count(terms[0]), (self._keep("sum", term, HUGEINT) for term in terms)
+        count, sums = self.count(terms[0]), (self._keep(Sum, term, HUGEINT) for term in terms)
         measure = _computed(name, partial(_related, name, y_unit, x_unit), DOUBLE, count, *sums)
         return call("case", call(">", count, constant(int(name.endswith("_samp")))), measure)
 
-    def _extreme(self, name: str, value: Expr) -> Expr:
+    def _extreme(self, column: type[Min | Max], value: Expr) -> Expr:
         """The result of `min` or `max`.
 
         `fl.min` and `fl.max` skip NaN, which is SQL's greatest double.
         """
-        extreme = self._keep(name, value, value.type.or_null())
+        extreme = self._keep(column, value, value.type.or_null())
         if not value.type.is_floating:
             return extreme
         has_nan = call(">", self._count_if(call("isnan", value)), constant(0))
         if_nan = call("case", has_nan, Constant(nan, value.type.or_null(False)))
-        return call("coalesce", *((if_nan, extreme) if name == "max" else (extreme, if_nan)))
+        return call("coalesce", *((if_nan, extreme) if column is Max else (extreme, if_nan)))
 
-    def _at_extreme(self, name: str, value: Expr, by: Expr) -> Expr:
+    def _at_extreme(self, column: type[Min | Max], value: Expr, by: Expr) -> Expr:
         pack, unpack = _entry_codec(value.type)
         entry = _computed("sorted", lambda x, by: pack(x, encode_value(by)), BLOB, value, by)
-        return _computed("value", unpack, value.type, self._keep(name, entry, BLOB.or_null()))
+        return _computed("value", unpack, value.type, self._keep(column, entry, BLOB.or_null()))
 
     def _summarized(self, called: Call, summary: summaries.Summary) -> Expr:
         value, kind, serde = called.args[0], called.type, row_serde([called.type])
@@ -453,10 +458,7 @@ class _Planner:
             called.name, pack, BLOB, key_of(value), order_of(summary.order(called.args))
         )
         kept = self._keep(
-            "summary",
-            entry,
-            BLOB.or_null(),
-            partial(fl.SummaryColumn, summarize=summarize, split_at=summary.split_at),
+            Summary, entry, BLOB.or_null(), summarize=summarize, split_at=summary.split_at
         )
         result = _computed("value", lambda data: serde.decode(data)[0], kind, kept)
         return (
@@ -464,15 +466,12 @@ class _Planner:
         )
 
     def _keep(
-        self,
-        kind: str,
-        of: Expr | None,
-        result: SqlType,
-        column: Callable[..., fl.Column] = fl.Column,
+        self, column: type[fl.Column], of: Expr | None, result: SqlType, **options: Any
     ) -> Expr:
+        kind = column.kind
         if (kind, of) not in self.kept:
             held = Column(f"{kind}_{len(self.kept)}", result, self._table)
-            self.kept[kind, of] = held, column(kind, None if of is None else self._reader(of))
+            self.kept[kind, of] = held, column(None if of is None else self._reader(of), **options)
         return self.kept[kind, of][0]
 
     def _reader(self, value: Expr) -> fl.Of:
