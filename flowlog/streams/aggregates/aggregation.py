@@ -181,6 +181,7 @@ class _Compiler:
         result = self._result_code({name: self._add_column(name) for name in self._columns})
         functions = generate(self._inputs, self._state, result)
         state_serde = self._state_serde()
+        self._check_few_values()
         columns = self._columns.values()
         options = [(column.level, column.size, column.scale) for column in columns]
         return ReadyAggregation(
@@ -260,6 +261,19 @@ class _Compiler:
             for name, column in self._columns.items()
             if column.can_subtract and column.min_values > 0 and not self._allows_none(name)
         )
+
+    def _check_few_values(self) -> None:
+        """Raise ConfigError if the result of a key's first value would have a None that it cannot hold."""
+        for name, column in self._columns.items():
+            if column.min_values <= 1 or self._allows_none(name):
+                continue
+            problem = f"is None for fewer than {column.min_values} values"
+            if self._is_single:
+                raise ConfigError(
+                    f"fl.{column.kind}() {problem}, and a row cannot be None",
+                    hint=f"name it, as in fl.agg({column.kind}=fl.{column.kind}(...))",
+                )
+            raise ConfigError(f"{name} {problem}", hint=f"declare it as {name}: float | None")
 
     def _allows_none(self, name: str) -> bool:
         """Whether a result may have None in this column."""
