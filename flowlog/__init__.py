@@ -82,6 +82,7 @@ __all__ = [
     "serde",
     "session",
     "sliding",
+    "stddev",
     "sum",
     "testing",
     "top",
@@ -112,6 +113,7 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates.columns.single_values import last as last
     from flowlog.streams.aggregates.columns.single_values import max as max
     from flowlog.streams.aggregates.columns.single_values import min as min
+    from flowlog.streams.aggregates.columns.stddev import stddev as stddev
     from flowlog.streams.aggregates.columns.sums import mean as mean
     from flowlog.streams.aggregates.columns.sums import sum as sum
     from flowlog.streams.aggregates.columns.timed_values import earliest as earliest
@@ -247,6 +249,7 @@ _HOMES = {
     "serde": "streams.serdes.formats.public",
     "session": "streams.windows.kinds",
     "sliding": "streams.windows.kinds",
+    "stddev": "streams.aggregates.columns.stddev",
     "sum": "streams.aggregates.columns.sums",
     "top": "streams.aggregates.columns.top",
     "tumbling": "streams.windows.kinds",

@@ -161,6 +161,14 @@ def test_the_results_of_an_aggregation_have_typed_columns():
     assert described(made)[1:] == ["n int", "total decimal", "mean float?", "heaviest float?"]
 
 
+def test_a_standard_deviation_is_a_column_of_floats():
+    app = fl.App("shop")
+    results = fl.agg(ids=fl.stddev("id"), prices=fl.stddev("price"))
+    table = app.table(app.topic("sales", value=Sale), agg=results, name="spreads")
+    made = layout(str, table._as_node().value_serde.row_type)
+    assert described(made)[1:] == ["ids float?", "prices float?"]
+
+
 @in_tokyo()
 def test_a_time_without_a_zone_keeps_its_clock_reading_except_in_an_older_target():
     columns = layout(int, datetime).columns

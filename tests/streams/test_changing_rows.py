@@ -2,6 +2,7 @@
 
 import os
 import random
+import statistics
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 from datetime import datetime
@@ -103,6 +104,7 @@ def test_aggregates_of_groups_equal_the_batch_answer(story):
         kinds=fl.distinct("n"),
         about=fl.count_distinct("n"),
         best=fl.top(2, by="n"),
+        spread=fl.stddev("n"),
     )
     kept = app.table(items, by=lambda item: item.group, key=str, agg=agg, name="kept")
     dropped = app.table(by, agg=agg, name="dropped", drop_empty=True)
@@ -127,6 +129,7 @@ def test_aggregates_of_groups_equal_the_batch_answer(story):
             "kinds": len(set(ns)),
             "about": len(set(ns)),
             "best": [item for _, _, item in ranked[::-1][:2]],
+            "spread": pytest.approx(statistics.stdev(ns)) if len(ns) > 1 else None,
         }
 
     for _, model in story(app, "items"):

@@ -59,6 +59,7 @@ EXACT = [
     *(fl.min("count"), fl.max("count"), fl.max("weight"), fl.min("price"), fl.max(per_item)),
     *(fl.count(), fl.count("weight"), fl.sum("count"), fl.mean(per_item), fl.distinct("shop")),
     *(fl.quantile("weight", 0.5), fl.quantile("price", 0.9), fl.top(2, by=per_item)),
+    *(fl.stddev("weight"), fl.stddev("price"), fl.stddev(per_item)),
 ]
 COLUMNS = [
     *EXACT,
