@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.aggregates.aggregation import ReadyAggregation
-from flowlog.streams.aggregates.parts import ACCURACY
+from flowlog.streams.aggregates.columns.quantile import ACCURACY
 from flowlog.streams.errors import StateError
 
 
@@ -35,6 +35,7 @@ ALL = fl.agg(
     pages=fl.count("page"),
     total=fl.sum("ms"),
     mean=fl.mean("ms"),
+    spread=fl.stddev("ms"),
     least=fl.min("ms"),
     most=fl.max("ms"),
     first=fl.first("page"),
@@ -77,6 +78,7 @@ def test_aggregates_are_what_python_says(earlier: list[Click], later: list[Click
             "pages": len(pages),
             "total": sum(times),
             "mean": statistics.mean(times) if values else None,
+            "spread": pytest.approx(statistics.stdev(times)) if len(times) > 1 else None,
             "least": min(times, default=None),
             "most": max(times, default=None),
             "first": pages[0] if pages else None,
