@@ -11,6 +11,7 @@ import pytest
 import flowlog as fl
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.windows import key_cache
 
 SECOND, MINUTE, HOUR, DAY = 1_000, 60_000, 3_600_000, 86_400_000
 START = 1_700_000_000_000 // DAY * DAY
@@ -133,6 +134,7 @@ def test_each_key_gets_the_results_that_it_has_alone(kind, seed, monkeypatch):
         if pick.random() < 0.1:
             t.restart(wipe_state=pick.random() < 0.5)
 
+    monkeypatch.setattr(key_cache, "LISTED_IN_KEY_MAX", pick.choice((1, 16)))
     monkeypatch.setattr(Operator, "step_rows", pick.choice((3, 20_000)))
     if pick.random() < 0.5:
         monkeypatch.setattr(

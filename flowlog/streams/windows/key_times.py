@@ -6,7 +6,8 @@ Windows lie in the store by time (see `keys`), so nothing there says how far one
     3f "keypart" | 8 zero bytes                                               `PartitionTimes`
     3f "keytime" | 8 zero bytes | key …                                       `KeyTime`
 
-The first kind lists the windows of a key that are still to be emitted, or that a record may need.
+A window is *listed* while it is still to be emitted, or a record may need it. A key's own row lists a few,
+and the first kind of row any others.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _MARKERS: Final = LISTED, PARTITION_ROW[:START_BYTES], KEY_ROWS[:START_BYTES]
 _LENGTH: Final = struct.Struct(">I")
 
 
-class KeyTime(msgspec.Struct, array_like=True, gc=False):
+class KeyTime(msgspec.Struct, array_like=True):
     """The event time of one key.
 
     latest_ms: the greatest time of its records.
@@ -39,14 +40,15 @@ class KeyTime(msgspec.Struct, array_like=True, gc=False):
         and later once `idle_close` has closed them.
     emitted_ms: the time up to which those windows are emitted.
     seen_ms: the partition's `active_ms` at its last record.
-    listed_count: how many of its windows are listed.
+    listed: the times in the store keys of its listed windows, except for `row_count` that have rows.
     """
 
     latest_ms: int = -1
     time_ms: int = -1
     emitted_ms: int = -1
     seen_ms: int = 0
-    listed_count: int = 0
+    listed: list[bytes] = []
+    row_count: int = 0
 
 
 class PartitionTimes(msgspec.Struct, array_like=True):
@@ -67,12 +69,12 @@ class PartitionTimes(msgspec.Struct, array_like=True):
 
 
 encode: Final = msgspec.msgpack.Encoder().encode
-_decode_key_time: Final = msgspec.msgpack.Decoder(KeyTime).decode
+decode_key_time: Final = msgspec.msgpack.Decoder(KeyTime).decode
 
 
 def key_time_in(stored: bytes) -> KeyTime:
     """Decode the stored value of a key's row."""
-    return _decode_key_time(unpack_value(stored)[1])
+    return decode_key_time(unpack_value(stored)[1])
 
 
 def read_key_time(store: StoreReader, key: bytes) -> KeyTime | None:
@@ -98,7 +100,7 @@ def key_of_listed(row_key: bytes) -> bytes:
 
 
 def row_in_changelog(key: bytes) -> bytes:
-    """The start of the store key, if a changelog's key is that of one of these rows; else nothing."""
+    """The first 8 bytes of the store key, if a changelog's key is that of one of these rows; else none."""
     starts = key[-SUFFIX_BYTES:][:START_BYTES], key[-SPAN_BYTES:][:START_BYTES]
     return next((start for start in starts if start in _MARKERS), b"")
 
@@ -114,6 +116,11 @@ def closing_ms(window: WindowKind, row_key: bytes) -> int:
     if isinstance(window, SpanWindow):
         return first_ms + window.wait_ms + 1
     return window.end_of(first_ms) + window.grace_ms
+
+
+def has_open_windows(window: WindowKind, time: KeyTime) -> bool:
+    """Whether a key may have a window that is not closed and emitted."""
+    return time.emitted_ms < all_closed_ms(window, time.latest_ms)
 
 
 def all_closed_ms(window: WindowKind, latest_ms: int) -> int:

@@ -6,7 +6,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from functools import lru_cache, partial
 from math import inf
+from typing import Final
 
 from flowlog.streams.state.entry import PendingWrites
 from flowlog.streams.state.store import Store, prefix_end
@@ -20,7 +22,9 @@ from flowlog.streams.windows.key_times import (
 )
 from flowlog.streams.windows.kinds import GridWindow, WindowKind
 
-Summary = tuple[int, ...]
+Summary = tuple[int | bytes, ...]
+LISTED_IN_KEY_MAX: Final = 16
+"""So many windows fit in a key's own row, which is written again whenever they change."""
 
 
 class CachedKey:
@@ -67,6 +71,7 @@ class KeyCache:
         is_grid = isinstance(window, GridWindow)
         self._step_ms = window.every_ms if isinstance(window, GridWindow) else 1
         self._wait_ms = window.wait_ms if is_grid else 0
+        self._closing_ms = lru_cache(1_024)(partial(closing_ms, window))
 
     def load(self, keys: Iterable[bytes | None]) -> None:
         """Read those of the keys that are not in memory."""
@@ -80,14 +85,16 @@ class KeyCache:
             self.times[key] = cached.time.time_ms
             if stored is not None:
                 cached.stored = self._summary(cached.time)
-            if cached.time.listed_count:
+            if cached.time.listed or cached.time.row_count:
                 self._load_listed(key, cached)
 
     def _load_listed(self, key: bytes, cached: CachedKey) -> None:
-        prefix = listed_prefix(key)
-        for row_key, _ in self._store.scan(prefix, prefix_end(prefix)):
-            times = row_key[len(prefix) :]
-            cached.listed[times] = closing_ms(self._window, times)
+        listed = cached.time.listed
+        if cached.time.row_count:
+            prefix = listed_prefix(key)
+            rows = self._store.scan(prefix, prefix_end(prefix))
+            listed = listed + [row_key[len(prefix) :] for row_key, _ in rows]
+        cached.listed = {times: self._closing_ms(times) for times in listed}
         cached.next_ms = min(cached.listed.values(), default=inf)
         self.listed_count += len(cached.listed)
         self._on_load([times + key for times in cached.listed])
@@ -108,26 +115,40 @@ class KeyCache:
             (time.time_ms - wait_ms) // step_ms,
             (time.emitted_ms - wait_ms) // step_ms,
             time.seen_ms // self._seen_step_ms,
-            time.listed_count > 0,
+            time.row_count,
+            *time.listed,
         )
 
     # Changes
 
     def list_window(self, key: bytes, cached: CachedKey, times: bytes) -> None:
-        closes_ms = cached.listed[times] = closing_ms(self._window, times)
-        cached.next_ms = min(cached.next_ms, closes_ms)
+        closes_ms = cached.listed[times] = self._closing_ms(times)
+        if closes_ms < cached.next_ms:
+            cached.next_ms = closes_ms
+        cached.time.listed.append(times)
+        if len(cached.time.listed) > LISTED_IN_KEY_MAX:
+            self._move_to_rows(key, cached.time)
         self.listed_count += 1
-        self.writes.put(listed_prefix(key) + times, b"", cached.time.latest_ms, is_new=True)
 
     def unlist_window(self, key: bytes, cached: CachedKey, times: bytes) -> None:
         del cached.listed[times]
         self.listed_count -= 1
-        self.writes.delete(listed_prefix(key) + times, cached.time.latest_ms)
+        if times in cached.time.listed:
+            cached.time.listed.remove(times)
+        else:
+            cached.time.row_count -= 1
+            self.writes.delete(listed_prefix(key) + times, cached.time.latest_ms)
+
+    def _move_to_rows(self, key: bytes, time: KeyTime) -> None:
+        prefix = listed_prefix(key)
+        for times in time.listed:
+            self.writes.put(prefix + times, b"", time.latest_ms, is_new=True)
+        time.row_count += len(time.listed)
+        time.listed = []
 
     def save(self, key: bytes, cached: CachedKey) -> None:
         """Have the next flush write a key's row, if it has changed enough."""
         time = cached.time
-        time.listed_count = len(cached.listed)
         if time.latest_ms >= 0 and (summary := self._summary(time)) != cached.stored:
             self.writes.put(KEY_ROWS + key, encode(time), time.latest_ms, is_new=False)
             cached.stored = summary

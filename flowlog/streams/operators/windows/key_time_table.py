@@ -25,8 +25,8 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.windows.key_times import (
     KEY_ROWS,
     KEY_ROWS_END,
-    KeyTime,
     all_closed_ms,
+    has_open_windows,
     key_time_in,
     times_bytes,
 )
@@ -113,13 +113,9 @@ class KeyTimeTable(Operator):
                 self._uncollected[key] = time.latest_ms
             if time.emitted_ms < time.time_ms:
                 self._due[key] = time.time_ms
-            if self._unstamped is not None and self._is_open(time):
+            if self._unstamped is not None and has_open_windows(self._window, time):
                 self._unstamped.add(key)
         self.is_expiring = bool(self._due)
-
-    def _is_open(self, time: KeyTime) -> bool:
-        """Whether a key may have a window that is not closed and emitted."""
-        return time.emitted_ms < all_closed_ms(self._window, time.latest_ms)
 
     # Records
 
@@ -269,7 +265,7 @@ class KeyTimeTable(Operator):
         cache.load(gone)
         for key, is_forgotten in gone.items():
             time = cache.keys[key].time
-            if self._is_open(time):
+            if has_open_windows(self._window, time):
                 self._closing.add(key)
             elif is_forgotten:
                 self._sweep.note_forgotten(time)

@@ -21,8 +21,14 @@ from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.identity.state_forms import window_of_form
 from flowlog.streams.topology.topology import Stage, Topology
 from flowlog.streams.topology.upkeep.replay import may_send
-from flowlog.streams.windows.key_times import LISTED, row_in_changelog
-from flowlog.streams.windows.kinds import PER_KEY_TEXT, SessionWindow
+from flowlog.streams.windows.key_times import (
+    KEY_ROWS,
+    decode_key_time,
+    has_open_windows,
+    row_in_changelog,
+)
+from flowlog.streams.windows.keys import START_BYTES
+from flowlog.streams.windows.kinds import PER_KEY_TEXT, SessionWindow, WindowKind
 
 
 class PendingResults:
@@ -73,14 +79,14 @@ class PendingResults:
 
     def _count(self, topic: str, stage: Stage, pair: ChangelogPair) -> tuple[int, int]:
         """How many of a step's results would be lost, and how many repeated."""
+        if stage.node.window is not None and stage.node.time.is_per_key:
+            return _count_open_keys(stage.node.window, pair)
         rows = (
             row
             for row in pair.differences()
             if row.key != INPUTS_KEY and (row.old is None or row.new is None)
         )
-        if stage.node.time.is_per_key:
-            rows = (row for row in rows if row_in_changelog(row.key) == LISTED)
-        if not isinstance(window := stage.node.window, SessionWindow) or window.time_per_key:
+        if not isinstance(window := stage.node.window, SessionWindow):
             in_old = Counter(row.new is None for row in rows)
             return in_old[True], in_old[False]
         positions = self._admin.positions(self._app)
@@ -96,7 +102,17 @@ class PendingResults:
         return (+surplus).total(), (-surplus).total()
 
 
+def _count_open_keys(window: WindowKind, pair: ChangelogPair) -> tuple[int, int]:
+    """How many keys have open windows only in the live version, and only in the next."""
+    counts = Counter[tuple[bool, ...]]()
+    for row in pair.differences():
+        if row_in_changelog(row.key) == KEY_ROWS[:START_BYTES]:
+            times = (stored and decode_key_time(stored) for stored in (row.old, row.new))
+            counts[tuple(bool(time and has_open_windows(window, time)) for time in times)] += 1
+    return counts[True, False], counts[False, True]
+
+
 def _kind_of(step: Node) -> str:
     if step.window is None:
         return "timers"
-    return "open windows" if step.time.is_per_key else "open sessions"
+    return "keys with open windows" if step.time.is_per_key else "open sessions"
