@@ -250,7 +250,8 @@ class AclIndex:
         self, operation: Operation, resource: Resource, name: str, *, principal: str, host: str
     ) -> Verdict:
         """A denying entry wins over any allowing one. `host` must be canonical."""
-        allowing, has_entries = None, False
+        allowing = None
+        has_entries = False
         for entries in self._covering(resource, name):
             has_entries = True
             for acl_host, acl in (*entries.get(principal, ()), *entries.get(EVERY_USER, ())):

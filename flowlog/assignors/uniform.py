@@ -37,7 +37,8 @@ def _same_topics(group: GroupSpec) -> Assignment:
         owned = assignment[member_id]
         missing = max(share - len(owned), 0)
         if extras and len(owned) <= share:
-            missing, extras = missing + 1, extras - 1
+            missing += 1
+            extras -= 1
         owned.update(free[:missing])
         del free[:missing]
     assert not free, f"{len(free)} partitions are left over"

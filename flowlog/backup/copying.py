@@ -67,8 +67,12 @@ def read_run(records: memoryview, offset: int, *, end_offset: int) -> Run | None
     Raises:
         ValueError: a batch is corrupt.
     """
-    position, size, start_offset, is_dense = 0, len(records), -1, True
-    last_batch, unpack = (-1, -1, 0), _HEADER.unpack_from
+    position = 0
+    size = len(records)
+    start_offset = -1
+    is_dense = True
+    last_batch = (-1, -1, 0)
+    unpack = _HEADER.unpack_from
     while position + HEADER_BYTES <= size and offset < end_offset:
         base_offset, length, epoch, checksum, delta, count = unpack(records, position)
         if base_offset >= end_offset:
@@ -86,7 +90,9 @@ def read_run(records: memoryview, offset: int, *, end_offset: int) -> Run | None
             raise ValueError(f"the batch at offset {base_offset} is out of order")
         if base_offset > offset or count != delta + 1:
             is_dense = False
-        position, offset, last_batch = end, base_offset + delta + 1, (base_offset, epoch, checksum)
+        position = end
+        offset = base_offset + delta + 1
+        last_batch = (base_offset, epoch, checksum)
     return Run(records[:position], start_offset, offset, last_batch, is_dense) if position else None
 
 
@@ -128,12 +134,14 @@ class LogCopier:
         self._pieces = list(self._reusable())
         if self._pieces and self._copy_from(self._pieces[-1].end_offset, allows_gaps=False):
             return
-        self._pieces, self._start_offset = [], self.log.state.start_offset
+        self._start_offset = self.log.state.start_offset
+        self._pieces = []
         self._copy_from(self._start_offset, allows_gaps=True)
 
     def _reusable(self) -> Sequence[Piece]:
         """The earlier pieces, if the log still goes on from them."""
-        before, state = self._before, self.log.state
+        before = self._before
+        state = self.log.state
         if before is None or not before.pieces:
             return ()
         last = before.pieces[-1]
@@ -207,7 +215,8 @@ class LogCopier:
         )
 
     def _request(self, offset: int, max_bytes: int) -> tuple[memoryview, int]:
-        m, log = messages.fetch, self.log
+        m = messages.fetch
+        log = self.log
         wanted = m.FetchPartition(
             partition=log.state.index,
             current_leader_epoch=log.state.leader_epoch,
@@ -259,7 +268,9 @@ class _PieceWriter:
     """A writer of batch runs to files of about `PIECE_BYTES`, which lists the finished files."""
 
     def __init__(self, log: LogCut, copying: Copying, pieces: list[Piece]) -> None:
-        self._log, self._copying, self._pieces = log, copying, pieces
+        self._log = log
+        self._copying = copying
+        self._pieces = pieces
         self._open: tuple[Upload, Piece] | None = None
 
     def add(self, run: Run) -> None:
@@ -267,10 +278,8 @@ class _PieceWriter:
             return
         upload, piece = self._open = self._open or self._begin(run)
         upload.write(run.batches)
-        size_bytes, checksum = (
-            piece.size_bytes + len(run.batches),
-            crc32c(run.batches, piece.crc32c),
-        )
+        size_bytes = piece.size_bytes + len(run.batches)
+        checksum = crc32c(run.batches, piece.crc32c)
         offsets = piece.start_offset, run.end_offset
         self._open = upload, Piece(piece.name, size_bytes, checksum, *offsets, run.last_batch)
         self._copying.on_bytes(len(run.batches))

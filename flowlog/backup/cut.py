@@ -101,12 +101,15 @@ class CutTaker:
         self._hold_ms = self._retention_hold_ms = HOLD_MS_MAX
         if len(self._nodes) == 1:  # One answer is of one instant.
             answers = self._ask_all(with_logs=True, with_metadata=True)
-            time_ms, paused_s, [described] = time.time_ns() // 10**6, 0.0, answers.values()
+            time_ms = time.time_ns() // 10**6
+            paused_s = 0.0
+            [described] = answers.values()
         else:
             self._ask_all()  # Pause nobody while a broker is silent.
             started_s = time.monotonic()
             answers = self._ask_until_still(started_s + PAUSE_MS_MAX / 1000)
-            time_ms, paused_s = time.time_ns() // 10**6, time.monotonic() - started_s
+            time_ms = time.time_ns() // 10**6
+            paused_s = time.monotonic() - started_s
             newest = max(answers.values(), key=lambda answer: answer.metadata_offset).node_id
             described = without_errors(self._ask([newest], with_metadata=True))[newest]
         return Cut(time_ms, paused_s, self._logs(answers, described), answers, described)
@@ -118,7 +121,8 @@ class CutTaker:
     def _hold(self, *, cleaners_ms: int, retention_ms: int) -> None:
         """Tell the brokers that answer."""
         if cleaners_ms or self._hold_ms or self._retention_hold_ms:
-            self._hold_ms, self._retention_hold_ms = cleaners_ms, retention_ms
+            self._hold_ms = cleaners_ms
+            self._retention_hold_ms = retention_ms
             with suppress(FlowlogError, DisturbedError):
                 self._ask_all()
 

@@ -32,7 +32,9 @@ class ExpiryCheck:
     """
 
     def __init__(self, manifest: Manifest, image: MetadataImage, *, now_ms: int) -> None:
-        self._manifest, self._image, self._now_ms = manifest, image, now_ms
+        self._manifest = manifest
+        self._image = image
+        self._now_ms = now_ms
         self._config = _old_config(manifest)
         self._topics: set[str] = set()
 

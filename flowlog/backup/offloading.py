@@ -70,7 +70,8 @@ class Offloader:
     """An uploader that moves the segments of one restored partition to the new prefix."""
 
     def __init__(self, partition: Partition, prefix: RestorePrefix) -> None:
-        self._log, self._prefix = partition.log, prefix
+        self._log = partition.log
+        self._prefix = prefix
         self._catalogue = Catalogue(partition.log, prefix)
         self._writer = HeadWriter(partition, self._catalogue, prefix)
 
@@ -98,7 +99,8 @@ class Offloader:
             log.delete_uploaded_segment()
 
     async def _upload(self) -> None:
-        log, unstable = self._log, self._log.first_unstable_offset
+        log = self._log
+        unstable = self._log.first_unstable_offset
         if not self._writer.is_claimed:
             await self._writer.claim()
         while offsets := next_upload(

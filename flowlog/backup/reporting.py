@@ -36,7 +36,8 @@ def report_backup(
 
 
 def _record(brokers: CutTaker, completed: CompletedBackup) -> None:
-    deadline_s, attempt = time.monotonic() + WAIT_S, 0
+    deadline_s = time.monotonic() + WAIT_S
+    attempt = 0
     while True:
         outcomes = {answer.has_recorded for answer in brokers.announce(completed)}
         if True in outcomes:

@@ -133,7 +133,8 @@ def _check_room(
 def _unfinished(data_dir: Path) -> Iterator[None]:
     """Mark the directory while the block runs, and after it has failed."""
     data_dir.mkdir(0o700, parents=True, exist_ok=True)
-    names, mark = set(os.listdir(data_dir)), data_dir / RESTORE_UNFINISHED
+    names = set(os.listdir(data_dir))
+    mark = data_dir / RESTORE_UNFINISHED
     left = set(filter(_is_of_a_broker, names)) if RESTORE_UNFINISHED in names else set()
     if others := names - left - _NOT_DATA:
         raise ConfigError(
@@ -165,7 +166,8 @@ def _write_metadata(image: MetadataImage, config: BrokerConfig) -> None:
 
     The cluster gets a new id, so that no broker of the old one can join it.
     """
-    node_id, listener = config.integer("node.id"), config.quorum_listeners[0]
+    node_id = config.integer("node.id")
+    listener = config.quorum_listeners[0]
     directory = LogManager.open(config.data_dirs, node_id=node_id)
     try:
         endpoint = VoterEndpoint(listener.quorum_name, *listener.bound.address)
@@ -252,7 +254,8 @@ async def _write_logs(
                     if len(log.segments) > 1:
                         expiry.check(copy, log)
                     await offloader.move_closed_segments()
-            epoch, now_ms = partition.leader_epoch, node.clock.now_ms()
+            epoch = partition.leader_epoch
+            now_ms = node.clock.now_ms()
             _fill(log, end_offset=copy.end_offset, leader_epoch=epoch, now_ms=now_ms)
             log.delete_records_before(copy.start_offset)
             expiry.check(copy, log)

@@ -218,7 +218,8 @@ class _Backup:
 
     def _estimate(self, log: LogCut) -> int:
         """About how many bytes have to be copied."""
-        state, before = log.state, self._copies.get(log.key)
+        state = log.state
+        before = self._copies.get(log.key)
         offset = max(state.start_offset, before.end_offset if before else 0)
         offset_count = max(state.end_offset - state.start_offset, 1)
         return state.size_bytes * max(state.end_offset - offset, 0) // offset_count
@@ -229,7 +230,8 @@ class _Backup:
 
     def _describe(self, cut: Cut, *, number: int) -> Manifest:
         """Store the metadata, and list all files."""
-        encoded, written = cut.described.metadata, self._copying.written
+        encoded = cut.described.metadata
+        written = self._copying.written
         metadata = File(f"{uuid4().hex}.checkpoint", len(encoded), crc32c(encoded))
         written.add(metadata.name)
         upload = self._target.store.upload(metadata.path)

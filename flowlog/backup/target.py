@@ -129,7 +129,8 @@ class Target:
         size_bytes = checksum = 0
         try:
             for chunk in self.store.read(file.path):
-                size_bytes, checksum = size_bytes + len(chunk), crc32c(chunk, checksum)
+                size_bytes += len(chunk)
+                checksum = crc32c(chunk, checksum)
                 yield chunk
         except FileNotFoundError:
             raise self.damaged(file, "is missing") from None
@@ -195,7 +196,8 @@ class Target:
 
         A wiped cluster has its old id if the settings name that id, or if an earlier release began it.
         """
-        image, topic_ids = image_of(metadata), {copy.topic_id for copy in earlier.partitions}
+        image = image_of(metadata)
+        topic_ids = {copy.topic_id for copy in earlier.partitions}
         if topic_ids and topic_ids.isdisjoint([*image.topics_by_id, *image.removed_topics]):
             raise FlowlogError(
                 f"backup {earlier.number} in {self.store.name} is of another cluster with the same"
@@ -240,7 +242,8 @@ class Target:
             raise self._no_target()
         with self.store.locked():
             numbers = self.numbers()
-            old, kept = numbers[:-keep], numbers[-keep:]
+            old = numbers[:-keep]
+            kept = numbers[-keep:]
             self._check_one_cluster(numbers if old else [])
             needed = {file.name for number in kept for file in self.manifest(number).files()}
             unused = {

@@ -61,11 +61,13 @@ class ExpiryTime:
 
     def at(self, *, now_ms: int, monotonic_ms: int) -> int:
         """The time to compare ages with; call it every few minutes."""
-        trusted_ms, difference_ms = self._difference_ms, now_ms - monotonic_ms
+        trusted_ms = self._difference_ms
+        difference_ms = now_ms - monotonic_ms
         if trusted_ms is not None and difference_ms >= trusted_ms + JUMP_MS:
             if self._jumped_at_ms is None:
                 self._jumped_at_ms = monotonic_ms
             if monotonic_ms - self._jumped_at_ms < PATIENCE_MS:
                 return monotonic_ms + trusted_ms
-        self._difference_ms, self._jumped_at_ms = difference_ms, None
+        self._difference_ms = difference_ms
+        self._jumped_at_ms = None
         return now_ms

@@ -32,7 +32,8 @@ def csv_lines(columns: Sequence[Texts], *, keeps_formulas: bool) -> list[str]:
 
 
 def _csv_cells(texts: Texts, keeps_formulas: bool) -> list[str]:
-    given, present = texts, list(filter(None, texts))
+    given = texts
+    present = list(filter(None, texts))
     whole = "\0".join(["", *present, ""])
     has_nul = whole.count("\0") > len(present) + 1
     if not keeps_formulas and (has_nul or _MAY_RUN.search(whole)):

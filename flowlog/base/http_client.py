@@ -66,7 +66,8 @@ class HttpClient:
     ) -> None:
         """`server_name`: what the certificate must name, if not the URL's host."""
         assert (tls is not None) == (url.scheme == "https"), "TLS is for https URLs"
-        self._tls, self._server_name = tls, server_name or url.hostname
+        self._tls = tls
+        self._server_name = server_name or url.hostname
         default_port = 443 if tls else 80
         try:
             self._connection = _Connection(url.hostname or "", url.port or default_port, timeout_s)
@@ -101,7 +102,8 @@ class HttpClient:
         self._connection.timeout = timeout_s
 
     def _open(self) -> None:
-        connection, self._is_used = self._connection, False
+        connection = self._connection
+        self._is_used = False
         connection.connect()
         if self._tls:
             connection.sock = self._tls.wrap_socket(

@@ -84,7 +84,8 @@ def escaped(text: str, *, keep: str = "") -> str:
 
 def shortened(text: str, most: int) -> str:
     """`most` characters from the text's start and end, with a note of the rest, if that is shorter."""
-    end, gap = most // 4, f"...({len(text) - most:,} more)..."
+    end = most // 4
+    gap = f"...({len(text) - most:,} more)..."
     if len(text) <= most + len(gap):
         return text
     return f"{text[: most - end]}{gap}{text[-end:]}"

@@ -188,7 +188,9 @@ def line_blocks(
     The first block is short, for a reader that wants only the start. Raises as `read_lines`.
     """
     head, found = head_and_encoding(chunks, encoding, name)
-    count, text, end = 0, bytearray(), 0
+    count = 0
+    text = bytearray()
+    end = 0
     try:
         for chunk in chain(_as_utf8(chain([head], chunks), found), [None]):
             start = max(len(text) - 1, 0)
@@ -198,7 +200,8 @@ def line_blocks(
             is_last = chunk is None or len(text) - end > max_bytes
             if text and (is_last or end >= (block_bytes if count else 1)):
                 block = bytes(text if is_last else text[:end])
-                text, end = text[len(block) :], 0
+                text = text[len(block) :]
+                end = 0
                 lines = block.splitlines(keepends=True) if len(block) > max_bytes else []
                 if (short_count := _count_within(lines, max_bytes)) < len(lines):
                     raise _too_long(f"{name}, line {count + short_count + 1}", max_bytes)

@@ -160,7 +160,9 @@ def parse_iso_time(text: str) -> int:
     found = _ISO_TIME.fullmatch(text.strip().upper())
     if found is None:
         raise not_a_time
-    date, clock, zone = found["date"], found["clock"], (found["zone"] or "").replace("UTC", "Z")
+    date = found["date"]
+    clock = found["clock"]
+    zone = (found["zone"] or "").replace("UTC", "Z")
     if clock is None and zone not in ("", "Z"):
         raise ConfigError(
             f"the {zone} in {text!r} may be a time zone or a time of day",
@@ -168,7 +170,8 @@ def parse_iso_time(text: str) -> int:
         )
     try:
         moment = datetime.fromisoformat(f"{date}T{clock or '00'}{zone}")
-        first, second = moment.timestamp(), moment.replace(fold=1).timestamp()
+        first = moment.timestamp()
+        second = moment.replace(fold=1).timestamp()
     except ValueError, OverflowError, OSError:
         raise not_a_time from None
     if clock is not None and first != second:

@@ -43,7 +43,8 @@ class ApiTurns:
             asyncio.get_running_loop().call_soon(self._begin_turn)
 
     def _begin_turn(self) -> None:
-        self.is_used_up, self._spent_s = False, 0.0
+        self.is_used_up = False
+        self._spent_s = 0.0
         try:
             while self._waiting and not self.is_used_up:
                 self._waiting.popleft()()

@@ -30,11 +30,18 @@ from flowlog.broker.gate.rules import (
 from flowlog.broker.handlers.common.context import Api, Body
 from flowlog.wire import codec
 
-TOPIC, GROUP, CLUSTER = Resource.TOPIC, Resource.GROUP, Resource.CLUSTER
+TOPIC = Resource.TOPIC
+GROUP = Resource.GROUP
+CLUSTER = Resource.CLUSTER
 TRANSACTIONAL_ID: Final = Resource.TRANSACTIONAL_ID
-READ, WRITE, CREATE, DELETE = Operation.READ, Operation.WRITE, Operation.CREATE, Operation.DELETE
-ALTER, DESCRIBE = Operation.ALTER, Operation.DESCRIBE
-DESCRIBE_CONFIGS, ALTER_CONFIGS = Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS
+READ = Operation.READ
+WRITE = Operation.WRITE
+CREATE = Operation.CREATE
+DELETE = Operation.DELETE
+ALTER = Operation.ALTER
+DESCRIBE = Operation.DESCRIBE
+DESCRIBE_CONFIGS = Operation.DESCRIBE_CONFIGS
+ALTER_CONFIGS = Operation.ALTER_CONFIGS
 CLUSTER_ACTION: Final = Operation.CLUSTER_ACTION
 
 Rules = Sequence[Rule]

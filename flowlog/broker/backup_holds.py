@@ -48,7 +48,8 @@ class BackupHolds:
         if duration_ms:
             self.pauses[backup_id] = loop.call_later(duration_ms / 1000, self.pause, backup_id, 0)
         elif not self.pauses:
-            waiting, self._waiting = self._waiting, []
+            waiting = self._waiting
+            self._waiting = []
             for resume in waiting:
                 loop.call_soon(resume)
 

@@ -218,7 +218,8 @@ class Connection(asyncio.BufferedProtocol):
             self._receive(self._frames.split(data))
             return
         is_alone = self._services.last_client is self.client  # Then it has nobody to wait for.
-        self._services.last_client, self._busy = self.client, True
+        self._services.last_client = self.client
+        self._busy = True
         self._group = self._small_produces.add(self, request, schedules=not is_alone)
         if is_alone:
             self._small_produces.append_all()
@@ -381,7 +382,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def answer_small(self, response: bytes) -> None:
         """Send the response to the small Produce request, then go on with those behind it."""
-        self._group, self._busy = None, False
+        self._group = None
+        self._busy = False
         if self._responses:
             self._flush()
         if not self._transport.is_closing():
@@ -390,7 +392,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def serve_alone(self, framed: bytes) -> None:
         """Serve the small Produce request like any other: its group did not write it."""
-        self._group, self._busy = None, False
+        self._group = None
+        self._busy = False
         if not self._transport.is_closing():
             self._receive(self._frames.split(framed))
             self._resume()
@@ -453,9 +456,11 @@ class Connection(asyncio.BufferedProtocol):
         """Pause reading while request memory is exhausted or too many requests are queued."""
         if self._transport.is_closing():
             return
-        frames_max, bytes_max = WAITING_FRAMES_MAX, WAITING_BYTES_MAX
+        frames_max = WAITING_FRAMES_MAX
+        bytes_max = WAITING_BYTES_MAX
         if self._read_paused:
-            frames_max, bytes_max = frames_max // 2, bytes_max // 2
+            frames_max = frames_max // 2
+            bytes_max = bytes_max // 2
         must_wait = self._busy or self._write_paused
         waiting_bytes = sum(map(len, self._waiting))
         is_full = not self._count(waiting_bytes) or (
@@ -479,12 +484,14 @@ class Connection(asyncio.BufferedProtocol):
         held_bytes = waiting_bytes + self._in_progress_bytes + arriving_bytes
         size = held_bytes if held_bytes >= COUNTED_BYTES_MIN else 0
         if size != self._counted_bytes:
-            before, self._counted_bytes = self._counted_bytes, size
+            before = self._counted_bytes
+            self._counted_bytes = size
             memory.change(size - before)  # It may be this connection's turn now.
         if self._frames.announced_bytes < COUNTED_BYTES_MIN:
             return True
         if self._mute_timer is not None:  # Others must not wait behind it for memory.
-            self._arriving_since_ms, self._needs_room = 0, False
+            self._arriving_since_ms = 0
+            self._needs_room = False
             memory.leave(self._on_room)
             return False
         self._arrived_ms = self._services.clock.monotonic_ms()
@@ -760,7 +767,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def _write_pieces(self) -> None:
         """Write as much as the client takes now, at most `TURN_BYTES` or one buffer more."""
-        unsent, written = self._unsent, 0
+        unsent = self._unsent
+        written = 0
         if self._transport.is_closing():
             self._drop_unsent()
         while unsent and not self._write_paused:
@@ -786,7 +794,8 @@ class Connection(asyncio.BufferedProtocol):
 
         A full socket takes none. They are then copied to the transport, which tells when it has room.
         """
-        part, transport = self._unsent[0], self._transport
+        part = self._unsent[0]
+        transport = self._transport
         if not (isinstance(part, StoredRecords) and part.is_zero_copy and self._is_plaintext):
             return 0
         if transport.is_closing() or transport.get_write_buffer_size():
@@ -850,7 +859,8 @@ class Connection(asyncio.BufferedProtocol):
         if not responses:
             return
         is_large = self._response_bytes > COPIED_BYTES_MAX
-        self._responses, self._response_bytes = [], 0
+        self._responses = []
+        self._response_bytes = 0
         if self._transport.is_closing():
             return
         if is_large:

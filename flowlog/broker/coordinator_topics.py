@@ -93,10 +93,8 @@ async def shrink_former_segments(controller: Controller, config: BrokerConfig) -
     def decide(image: MetadataImage) -> list[ConfigRecord]:
         records = []
         for topic in OFFSETS, TRANSACTIONS:
-            key, own = (
-                f"{topic.prefix}.segment.bytes",
-                image.overrides(ResourceType.TOPIC, topic.name),
-            )
+            key = f"{topic.prefix}.segment.bytes"
+            own = image.overrides(ResourceType.TOPIC, topic.name)
             if own.get("segment.bytes") == FORMER_SEGMENT_BYTES and not config.is_given(key):
                 size = str(config.integer(key))
                 records.append(ConfigRecord(ResourceType.TOPIC, topic.name, "segment.bytes", size))

@@ -105,7 +105,8 @@ class Broker:
 
         If the broker has already failed, raises that error.
         """
-        thread, self._thread = self._thread, None
+        thread = self._thread
+        self._thread = None
         if thread is not None:
             thread.stop()
             thread.ended.result()
@@ -148,7 +149,8 @@ class Broker:
         return thread
 
     async def _aclose(self) -> Future[None] | None:
-        thread, self._thread = self._thread, None
+        thread = self._thread
+        self._thread = None
         if thread is None:
             return None
         thread.request_stop()

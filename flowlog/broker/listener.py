@@ -192,7 +192,8 @@ class Listener:
         now_s = time.monotonic()
         if now_s >= self._next_line_s:
             logger.warning("no room for %d connections: %s", self._refused_count, reason)
-            self._refused_count, self._next_line_s = 0, now_s + LINE_EVERY_SECONDS
+            self._refused_count = 0
+            self._next_line_s = now_s + LINE_EVERY_SECONDS
 
 
 def _bound(family: int, address: tuple[object, ...]) -> socket.socket:

@@ -255,7 +255,8 @@ def divide(whole: Any, path: Sequence[str]) -> Iterator[tuple[Any, int]]:
         for piece, piece_count in divide(row, inner) if inner else ((row, 1),):
             if count + piece_count > ROWS_AT_ONCE:
                 yield replace(whole, **{field: tuple(part)}), count
-                part, count = [], 0
+                part = []
+                count = 0
             part.append(piece)
             count += piece_count
     yield replace(whole, **{field: tuple(part)}), count

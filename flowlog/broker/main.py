@@ -100,7 +100,9 @@ async def _serve(config: BrokerConfig, http: HttpPort | None) -> None:
 
     When another broker joins a standalone one, that closes and opens again as a cluster.
     """
-    starting, must_close, is_stopping = asyncio.current_task(), asyncio.Event(), False
+    starting = asyncio.current_task()
+    must_close = asyncio.Event()
+    is_stopping = False
 
     async def wait_for_signal() -> None:
         nonlocal is_stopping

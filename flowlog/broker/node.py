@@ -303,13 +303,15 @@ class Node:
 
     def _copy_cluster_id(self) -> None:
         """Keep the id beside the metadata log too, in case `meta.properties` is lost."""
-        files, folder = self.directory.files, self._metadata_folder
+        files = self.directory.files
+        folder = self._metadata_folder
         if read_cluster_id(files, folder) != self.directory.cluster_id:
             write_cluster_id(files, folder, self.directory.cluster_id)
 
     def _check_voters(self, quorum: Quorum, *, is_joining: bool) -> None:
         """Raise ConfigError if this node would form a quorum apart from its cluster's."""
-        path, given = self.directory.paths[0], self.config.voters
+        path = self.directory.paths[0]
+        given = self.config.voters
         identity = read_identity(self.directory.files, path) or {}
         # Voters that were removed may stay in the list. A copy cannot know if they came back.
         has_shrunk = not self.stamp.is_copy and set(map(str, given)) <= known_voter_ids(identity)
@@ -365,7 +367,8 @@ class Node:
 
     def why_not_joinable(self) -> str:
         """What keeps this standalone broker from reopening as a cluster; empty if nothing does."""
-        config, directory = self.config, self.directory
+        config = self.config
+        directory = self.directory
         if config.boolean(START_ANEW) or config.boolean(RESTORE):
             return f"it runs with {START_ANEW} or {RESTORE}, which are for one start only"
         if any((own.advertised or own.bound).is_wildcard for own in config.listeners.values()):
@@ -429,7 +432,8 @@ class Node:
 
     def _check_unreplicated_partitions(self, image: MetadataImage) -> None:
         """Raise ConfigError if the broker last used another folder, with a partition's only complete replica."""
-        before, directory = image.brokers.get(self.node_id), self.directory
+        before = image.brokers.get(self.node_id)
+        directory = self.directory
         missing = {
             f"{topic.name}-{partition.index}": partition.directories[
                 partition.replicas.index(self.node_id)
@@ -456,7 +460,8 @@ class Node:
         Raises:
             ConfigError: it is another broker's, or empty where there are logs of topics.
         """
-        directory, image = self.directory, log.load()
+        directory = self.directory
+        image = log.load()
         if image.brokers and self.node_id not in image.brokers:
             known = min(image.brokers)
             raise ConfigError(
@@ -580,7 +585,8 @@ class Node:
             return await anyio.to_thread.run_sync(cls._open, config, clock, files)
         except DirectoriesError as error:
             if config.voters and error.cluster_hint:
-                error.hint, error.try_command = error.cluster_hint, ""
+                error.hint = error.cluster_hint
+                error.try_command = ""
             raise
 
     @classmethod
@@ -595,7 +601,8 @@ class Node:
         for path in config.data_dirs:
             Reserve(files or OsFiles(), os.path.abspath(path)).give_up_if_full()
         plan = descriptors.plan(descriptors.descriptor_limit(), len(config.data_dirs))
-        required_id, new_id = config.string("cluster.id") or None, None
+        required_id = config.string("cluster.id") or None
+        new_id = None
         if config.voters:
             from flowlog.broker.cluster.folder_ids import ids_to_open_with
 
@@ -692,13 +699,16 @@ class Node:
         """The log settings in force for a topic."""
         values = self.configs.topic_values(topic)
         if values is not self._last_values:  # Topics usually share the same values.
-            self._last_values, self._last_log_config = values, log_config(values)
+            self._last_log_config = log_config(values)
+            self._last_values = values
         return self._last_log_config
 
 
 def _expiry_time(directory: LogManager, clock: Clock) -> ExpiryTime:
     """Resume expiry time from the data folder's last use: the clock may have gone wrong since."""
-    expiry, now_ms, monotonic_ms = ExpiryTime(), clock.now_ms(), clock.monotonic_ms()
+    expiry = ExpiryTime()
+    now_ms = clock.now_ms()
+    monotonic_ms = clock.monotonic_ms()
     if used_ms := directory.trusted_time_ms(now_ms):
         expiry.at(now_ms=used_ms, monotonic_ms=monotonic_ms)
     trusted_time_ms = expiry.at(now_ms=now_ms, monotonic_ms=monotonic_ms)

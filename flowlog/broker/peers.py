@@ -119,7 +119,8 @@ class _Link(asyncio.BufferedProtocol):
         """The last response without its size. Raises OSError or EOFError."""
         if self.transport.is_closing():
             raise EOFError("it closed the connection")
-        self._response, self._follow_up = self._loop.create_future(), follow_up
+        self._response = self._loop.create_future()
+        self._follow_up = follow_up
         self._set_timer(timeout_s, timeout_s)
         try:
             self.transport.write(request)
@@ -164,7 +165,8 @@ class _Link(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._filled += nbytes
         self.heard_s = self._loop.time()
-        buffer, filled = self._buffer, self._filled
+        buffer = self._buffer
+        filled = self._filled
         if filled < SIZE_BYTES:
             return
         (size,) = _size.unpack_from(buffer)
@@ -180,7 +182,8 @@ class _Link(asyncio.BufferedProtocol):
             self._buffer[:filled] = buffer[:filled]
         elif filled == end:
             frame = buffer[SIZE_BYTES:end]
-            self._buffer, self._filled = self._small, 0
+            self._buffer = self._small
+            self._filled = 0
             self._deliver(memoryview(bytes(frame)) if buffer is self._small else frame)
 
     def _deliver(self, frame: memoryview) -> None:
@@ -286,7 +289,8 @@ class Peer:
         if self._link is None or self._link.transport.is_closing():
             self._link = await self._connect(timeout_s)
             self._reachability.add(self.address, self)
-        link, login = self._link, self._dialer.login
+        link = self._link
+        login = self._dialer.login
         if login is None:
             return await self._send(link, api_key, version, body, timeout_s, follow_up)
         now_s = asyncio.get_running_loop().time
@@ -310,7 +314,8 @@ class Peer:
                 return last
 
     async def _connect(self, timeout_s: float) -> _Link:
-        loop, options = asyncio.get_running_loop(), self._dialer.tls_options(self.address)
+        loop = asyncio.get_running_loop()
+        options = self._dialer.tls_options(self.address)
         try:
             async with asyncio.timeout(min(CONNECT_S, timeout_s)):
                 _, link = await loop.create_connection(_Link, *self.address, **options)
@@ -323,7 +328,8 @@ class Peer:
         """A refusal is logged here: callers retry quietly, as they do for a node that is down."""
         from flowlog.security.sasl import LoginError, advance
 
-        started_s, response = asyncio.get_running_loop().time(), None
+        started_s = asyncio.get_running_loop().time()
+        response = None
         try:
             while isinstance(step := await asyncio.to_thread(advance, requests, response), tuple):
                 api_key, version, request = step
@@ -348,7 +354,8 @@ class Peer:
         timeout_s: float,
         follow_up: FollowUp | None,
     ) -> memoryview:
-        name, tags = self._client_id, b"\0" if is_flexible(api_key, version) else b""
+        name = self._client_id
+        tags = b"\0" if is_flexible(api_key, version) else b""
         header_bytes = _request_start.size - SIZE_BYTES + len(name) + len(tags)
         body_start = SIZE_BYTES + (0 if api_key == API_VERSIONS_KEY else len(tags))
 
@@ -375,7 +382,8 @@ class Peer:
 
         A request that must not be interrupted is left to the probes of TCP.
         """
-        link, is_free = self._link, self._may_interrupt or not self._turn.locked()
+        link = self._link
+        is_free = self._may_interrupt or not self._turn.locked()
         if (
             link
             and is_free

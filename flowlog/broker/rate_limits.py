@@ -141,9 +141,13 @@ class RateLimits:
         A default gives each user or client id an account of its own. Clients that differ only in
         what the entity does not name share one.
         """
-        named, default = (CLIENT, client_id), (CLIENT, None)
-        own, anyone = (USER, user), (USER, None)
-        both, by_user, by_client = (user, client_id), (user, None), (None, client_id)
+        named = (CLIENT, client_id)
+        default = (CLIENT, None)
+        own = (USER, user)
+        anyone = (USER, None)
+        both = (user, client_id)
+        by_user = (user, None)
+        by_client = (None, client_id)
         limits: dict[str, Limit] = {}
         for entity, sharers in (
             ((named, own), both),

@@ -51,7 +51,9 @@ class Pattern:
         """Raises `ValueError` if the expression is invalid or too large."""
         _check(pattern)
         options = re2.Options()
-        options.log_errors, options.never_capture, options.max_mem = False, True, MEMORY_BYTES
+        options.log_errors = False
+        options.never_capture = True
+        options.max_mem = MEMORY_BYTES
         try:
             self._compiled = re2.compile(pattern.encode(), options)
         except re2.error as error:
@@ -148,5 +150,6 @@ class MatchingTopics:
             budget.left -= pattern.steps(name)
         self._matching = names & (self._matching | self._found)
         self._names = names
-        self._checked_names, self._found = set(), set()
+        self._checked_names = set()
+        self._found = set()
         return self._matching

@@ -422,7 +422,8 @@ class BrokerServer:
         await self._node.partitions.on_metadata(records)
         if self._cluster is not None:
             self._cluster.fetcher.follow()
-        image, coordinators = self._node.controller.image, self._coordinators
+        image = self._node.controller.image
+        coordinators = self._coordinators
         assert coordinators is not None
         coordinators.shares.follow_leaders()
         for record in records:

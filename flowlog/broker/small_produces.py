@@ -66,7 +66,8 @@ class Written(msgspec.Struct):
     """Where to count the requests once they are answered, and when they began."""
 
     def acknowledge(self) -> None:
-        append_time_ms, log_start_offset = self.append_time_ms, self.log_start_offset
+        append_time_ms = self.append_time_ms
+        log_start_offset = self.log_start_offset
         for sender, request, base_offset in self.requests:
             sender.answer_small(
                 request.template.response(request, base_offset, append_time_ms, log_start_offset)
@@ -84,7 +85,8 @@ class Written(msgspec.Struct):
 
     def fail(self, error_code: ErrorCode) -> None:
         for sender, request, _ in self.requests:
-            template, version = request.template, request.template.version
+            template = request.template
+            version = request.template.version
             row = ProducePartitionResult(
                 request.index, error_code, -1, self.append_time_ms, self.log_start_offset
             )
@@ -101,7 +103,9 @@ class ProduceGroup:
     """Requests for one partition with the same version, acks and timeout; one for each sender."""
 
     def __init__(self, template: ProduceTemplate, index: int, spawn: Spawn) -> None:
-        self._template, self._index, self._spawn = template, index, spawn
+        self._template = template
+        self._index = index
+        self._spawn = spawn
         self.requests: list[tuple[Sender, SmallProduce]] = []
         self.is_appended = False
         self._wait: tuple[ParkedProduce[None], ParkedWaiter] | None = None
@@ -119,7 +123,8 @@ class ProduceGroup:
             self._wait[0].end_wait()
 
     def _append(self) -> None:
-        template, services = self._template, self.requests[0][0].context.services
+        template = self._template
+        services = self.requests[0][0].context.services
         if services.authorizer is not None and not self._keep_authorized():
             return
         now_ms = services.clock.now_ms()
@@ -165,8 +170,10 @@ class ProduceGroup:
 
     def _keep_authorized(self) -> bool:
         """Hand back the requests of senders that may not write; return whether any are left."""
-        topic, topic_id = self._template.topic, self._template.topic_id
-        requests, self.requests = self.requests, []
+        topic = self._template.topic
+        topic_id = self._template.topic_id
+        requests = self.requests
+        self.requests = []
         for sender, request in requests:
             if sender.context.rights.topic_error(Operation.WRITE, topic, topic_id) is None:
                 self.requests.append((sender, request))
@@ -202,7 +209,8 @@ class ProduceGroup:
 
     def _finish(self) -> None:
         assert self._wait is not None
-        (parked, waiter), self._wait = self._wait, None
+        parked, waiter = self._wait
+        self._wait = None
         waiter.close()
         self._abort_on_bug(parked.answer)
 
@@ -243,6 +251,7 @@ class SmallProduces:
 
     def append_all(self) -> None:
         """Append the requests collected so far."""
-        groups, self._groups = self._groups, {}
+        groups = self._groups
+        self._groups = {}
         for group in groups.values():
             group.append()

@@ -17,7 +17,8 @@ from .permissions import Permission
 VERSIONS: Final = (1, 3)
 BROKER: Final = 4
 AT_ONCE: Final = 1000
-SUPER_USERS, ALLOW_EVERYONE = "super.users", "allow.everyone.if.no.acl.found"
+SUPER_USERS = "super.users"
+ALLOW_EVERYONE = "allow.everyone.if.no.acl.found"
 
 
 class AuthorizerSettings(NamedTuple):
@@ -81,7 +82,8 @@ class AclAdmin(ClusterAdmin):
 
         Apache Kafka hides them, and flowlog asks for DescribeConfigs.
         """
-        broker, m = self._wire.metadata(()).brokers[0], messages.describe_configs
+        broker = self._wire.metadata(()).brokers[0]
+        m = messages.describe_configs
         resource = m.DescribeConfigsResource(
             resource_type=BROKER,
             resource_name=str(broker.node_id),
@@ -90,7 +92,8 @@ class AclAdmin(ClusterAdmin):
         request = m.DescribeConfigsRequest(resources=(resource,))
         response = self._wire.call(broker.node_id, request, (1, 4))
         values = {row.name: row.value for row in response.results[0].configs}
-        users, is_open = values.get(SUPER_USERS), values.get(ALLOW_EVERYONE)
+        users = values.get(SUPER_USERS)
+        is_open = values.get(ALLOW_EVERYONE)
         return AuthorizerSettings(
             None if users is None else frozenset(map(str.strip, users.split(";"))),
             None if is_open is None else is_open.strip().lower() == "true",

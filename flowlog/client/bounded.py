@@ -71,7 +71,8 @@ class LogAccess(Protocol):
 
 def stable_ranges(logs: LogAccess, parts: Collection[Partition]) -> dict[Partition, OffsetRange]:
     """All that can be read now without waiting for a transaction."""
-    held, ends = logs.offset_ranges(parts), logs.stable_offsets(parts)
+    held = logs.offset_ranges(parts)
+    ends = logs.stable_offsets(parts)
     return {part: OffsetRange(held[part].start, ends[part]) for part in parts}
 
 
@@ -89,7 +90,8 @@ class ReadBounds:
     ) -> None:
         """`on_deleted` gets the offsets that are gone. Without it, they are an error."""
         self.left = {part: offsets for part, offsets in ranges.items() if offsets.record_count > 0}
-        self._patience_s, self._waited_s = patience_s, 0.0
+        self._patience_s = patience_s
+        self._waited_s = 0.0
         self._on_deleted = on_deleted
 
     def advance(self, part: Partition, next_offset: int) -> None:
@@ -138,7 +140,8 @@ class BoundedReader(ReadBounds):
     ) -> None:
         """`patience_s`: how long it waits without progress; by default the client's timeout."""
         super().__init__(ranges, patience_s or logs.settings.timeout_s, on_deleted)
-        self._logs, self._is_sparse = logs, is_sparse
+        self._logs = logs
+        self._is_sparse = is_sparse
         self._reader: PartitionReader | None = None
         self._is_assigned = False
         self._may_fall_back = True
@@ -161,7 +164,8 @@ class BoundedReader(ReadBounds):
         Raises:
             ClientError: TIMED_OUT, RECORDS_DELETED, or the cluster's refusal.
         """
-        clock, before = self._logs.clock, dict(self.left)
+        clock = self._logs.clock
+        before = dict(self.left)
         started_s = clock.monotonic_s()
         try:
             polled = self._fetch(timeout_s, limit) if self.left else Polled()
@@ -176,7 +180,8 @@ class BoundedReader(ReadBounds):
             if not is_transient(error):
                 raise
             log.warning("%s", error, extra=RARELY)
-            polled, self._problem = Polled(), error
+            polled = Polled()
+            self._problem = error
         if self.left and self.left == before and (self._patience_s < inf or not self._is_assigned):
             clock.sleep(max(0.0, started_s + timeout_s - clock.monotonic_s()))
             self.note_wait(clock.monotonic_s() - started_s, self._problem)
@@ -185,7 +190,8 @@ class BoundedReader(ReadBounds):
     def add(self, ranges: Mapping[Partition, OffsetRange]) -> None:
         """Read these ranges too, in place of what is left of their partitions."""
         self.left |= {part: offsets for part, offsets in ranges.items() if offsets.record_count > 0}
-        self._is_assigned, self._waited_s = False, 0.0
+        self._is_assigned = False
+        self._waited_s = 0.0
 
     def stop(self, part: Partition) -> None:
         """Read no more of this partition."""
@@ -193,7 +199,9 @@ class BoundedReader(ReadBounds):
             self._reader.unassign((part.topic, part.number))
 
     def close(self) -> None:
-        reader, self._reader, self._is_assigned = self._reader, None, False
+        reader = self._reader
+        self._reader = None
+        self._is_assigned = False
         if reader is not None:
             reader.close()
 
@@ -205,7 +213,8 @@ class BoundedReader(ReadBounds):
             reader.assign({(p.topic, p.number): offsets.start for p, offsets in self.left.items()})
             self._is_assigned = True
         limit = min(limit, sum(offsets.record_count for offsets in self.left.values()))
-        polled, taken = reader.poll(timeout_s, limit=limit), Polled()
+        polled = reader.poll(timeout_s, limit=limit)
+        taken = Polled()
         if self._finds_losses(polled):
             return taken
         for part, left in list(self.left.items()):

@@ -30,7 +30,8 @@ class ClusterLogs(LogAccess):
         self, cluster: Cluster, transport: str | None = None, *, committed_only: bool = True
     ) -> None:
         """`transport`: see `may_go_direct`."""
-        self.settings, self.clock = cluster.settings, SystemClock()
+        self.settings = cluster.settings
+        self.clock = SystemClock()
         self._cluster = cluster
         self._transport = transport
         self._committed_only = committed_only

@@ -35,7 +35,8 @@ def committed_entries(
         parts = [(name, number) for name, topic in topics.items() for number in topic.partitions]
     if not parts:
         return []
-    target, request = CoordinatorOf(GROUP, group_id), offsets_request(group_id, parts)
+    target = CoordinatorOf(GROUP, group_id)
+    request = offsets_request(group_id, parts)
     action = f"read the offsets of group {group_id!r}"
     needs = Permission("Describe", "group", group_id), Permission("Describe", "topic")
     response = cluster.wire.ask(target, request, (1, 7), action, *needs)

@@ -129,7 +129,8 @@ def alter_settings(
 
 
 def alter_request(changes: Changes) -> Any:
-    m, resources = messages.incremental_alter_configs.request, []
+    m = messages.incremental_alter_configs.request
+    resources = []
     for (kind, name), pairs in changes.items():
         rows = [
             m.AlterableConfig(name=n, value=v, config_operation=int(v is None)) for n, v in pairs

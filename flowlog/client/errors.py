@@ -176,7 +176,8 @@ def reading_error(
 
 def writing_error(error: KafkaError, topic: str) -> ClientError:
     """The error for a record that was not written."""
-    action, needs = f"write to {topic!r}", [Permission("Write", "topic", topic)]
+    action = f"write to {topic!r}"
+    needs = [Permission("Write", "topic", topic)]
     # A user who may write to no topic gets no producer id, and is told that the cluster denies it.
     name = error.name().replace("CLUSTER_AUTHORIZATION", "TOPIC_AUTHORIZATION")
     return denial(name, action, needs) or client_error(error, action)
@@ -205,7 +206,8 @@ def refusal(
 ) -> ClientError:
     """Like `client_error`, for a code in a response."""
     name = error.name.upper()
-    code, reason = _CODES.get(name, name), _one_line(message or error.name.replace("_", " "))
+    code = _CODES.get(name, name)
+    reason = _one_line(message or error.name.replace("_", " "))
     return denial(name, action, needs) or ClientError(
         f"cannot {action}: {reason}", code=code, retriable=_is_retriable(code)
     )

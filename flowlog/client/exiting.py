@@ -30,6 +30,7 @@ def _skip_c_handlers() -> None:
 
     with suppress(OSError, AttributeError):
         libc = ctypes.CDLL(None)
-        register, on_exit = libc["__cxa_atexit"], libc.on_exit
+        register = libc["__cxa_atexit"]
+        on_exit = libc.on_exit
         on_exit(libc._exit, None)
         register(libc.fflush, None, None)

@@ -126,7 +126,8 @@ def ask_group(
 ) -> Any:
     """Ask the group's coordinator. `operation`: what the ACLs must allow on the group."""
     needs = Permission(operation, "group", group_id), Permission(operation, "topic")
-    target, action = CoordinatorOf(GROUP, group_id), f"{verb} group {group_id!r}"
+    target = CoordinatorOf(GROUP, group_id)
+    action = f"{verb} group {group_id!r}"
     is_repeatable = operation != "Delete"
     return cluster.wire.ask(target, request, versions, action, *needs, is_repeatable=is_repeatable)
 

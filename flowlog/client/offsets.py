@@ -12,7 +12,8 @@ from .errors import UNSUPPORTED, ClientError
 from .polling import TopicPart
 from .wire_client import without_errors
 
-EARLIEST, LATEST = -2, -1
+EARLIEST = -2
+LATEST = -1
 _EARLIEST_LOCAL: Final = -4
 NOT_AVAILABLE: Final = "OFFSET_NOT_AVAILABLE"
 """A new leader does not know yet which records are committed."""

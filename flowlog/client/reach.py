@@ -48,7 +48,8 @@ def needed_brokers(
 
 def silent_brokers(cluster: Cluster, brokers: Collection[Broker]) -> set[Broker]:
     """The given brokers that do not respond within the time limit."""
-    pin, since_s = cluster.wire.pin, time.monotonic() - HEARD_S
+    pin = cluster.wire.pin
+    since_s = time.monotonic() - HEARD_S
     quiet = [broker for broker in brokers if pin.contact(broker.address).heard_s < since_s]
     if not quiet:
         return set()

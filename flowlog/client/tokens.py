@@ -88,7 +88,8 @@ class KeptToken:
     """A cache that keeps a callback's token for half its lifetime, or until a broker refuses it."""
 
     def __init__(self, callback: Callback, config: str | None) -> None:
-        self._callback, self._config = callback, config
+        self._callback = callback
+        self._config = config
         self._token: tuple[Any, ...] = ()
         self._renew_s = 0.0
         self._lock = threading.Lock()

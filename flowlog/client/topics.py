@@ -171,7 +171,8 @@ def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = Fal
 
 
 def _change(cluster: Cluster, request: Any, versions: Range, verb: str, needed: Permission) -> None:
-    request.timeout_ms, action = cluster.timeout_ms, f"{verb} topic {needed.name!r}"
+    request.timeout_ms = cluster.timeout_ms
+    action = f"{verb} topic {needed.name!r}"
     cluster.wire.ask(ANY, request, versions, action, needed, is_repeatable=False)
 
 
@@ -215,7 +216,8 @@ def delete_records(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Pa
 
     An offset of -1 means all records up to the high watermark.
     """
-    m, offsets = messages.delete_records, {(p.topic, p.number): at for p, at in before.items()}
+    m = messages.delete_records
+    offsets = {(p.topic, p.number): at for p, at in before.items()}
 
     def request(parts: list[TopicPart]) -> Any:
         rows = (

@@ -113,7 +113,8 @@ class TransactionAdmin:
 
     def describe(self, transactional_id: str) -> Description:
         """One transactional id, as its coordinator has it."""
-        kind, missing = messages.describe_transactions, ErrorCode.transactional_id_not_found
+        kind = messages.describe_transactions
+        missing = ErrorCode.transactional_id_not_found
         [row] = self._wire.ask(
             CoordinatorOf(TRANSACTION, transactional_id),
             kind.DescribeTransactionsRequest(transactional_ids=[transactional_id]),

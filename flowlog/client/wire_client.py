@@ -63,10 +63,12 @@ class WireClient:
         retries_timeouts: bool = False,
     ) -> None:
         """See `Cluster` for the options."""
-        self.settings, self._given = settings.pinned(), settings
+        self.settings = settings.pinned()
+        self._given = settings
         self.has_connected = False
         """Until then, addresses that refuse connections are an error at once."""
-        self._on_wait, self._retries_timeouts = on_wait, retries_timeouts
+        self._on_wait = on_wait
+        self._retries_timeouts = retries_timeouts
         self._idle: dict[int, list[Brokers]] = {}
         """By process id: a forked child must leave the sockets of its parent alone."""
         weakref.finalize(self, _close_all, self._idle)
@@ -178,7 +180,8 @@ class WireClient:
         self, call: Callable[[], T], *, is_repeatable: bool = True, also_after: Collection[str] = ()
     ) -> T:
         """See `Cluster.retry`. `also_after`: codes of errors that are retriable for this call."""
-        timeout_s, may_time_out = self.settings.timeout_s, self._retries_timeouts and is_repeatable
+        timeout_s = self.settings.timeout_s
+        may_time_out = self._retries_timeouts and is_repeatable
         deadline_s = time.monotonic() + timeout_s
         while True:
             try:
@@ -186,7 +189,8 @@ class WireClient:
             except ClientError as error:
                 error.retriable |= error.code in also_after
                 if may_time_out and error.code == TIMED_OUT:
-                    deadline_s, may_time_out = time.monotonic() + timeout_s, False
+                    deadline_s = time.monotonic() + timeout_s
+                    may_time_out = False
                     self._report(f"{error}; trying again")
                 elif not error.retriable or time.monotonic() >= deadline_s:
                     raise
@@ -336,7 +340,8 @@ class WireClient:
             self._report(f"waiting for {self.settings.bootstrap} to respond")
 
     def _report(self, reason: str) -> None:
-        on_wait, self._on_wait = self._on_wait, None
+        on_wait = self._on_wait
+        self._on_wait = None
         if on_wait is not None:
             on_wait(reason)
 

@@ -84,13 +84,18 @@ class Console:
 
         A visible page asks again and again. With `?unseen`, the request does not count as a page's.
         """
-        caller, settings = caller_of(request.scope), self.contexts.settings
+        caller = caller_of(request.scope)
+        settings = self.contexts.settings
         await caller.admit(any_login, {})
         try:
             sampler = self.contexts.of(caller).sampler
-            sample, error, late_s = sampler.peek(), sampler.error, sampler.late_s()
+            sample = sampler.peek()
+            error = sampler.error
+            late_s = sampler.late_s()
         except FlowlogError as refused:  # The page must still offer to log out.
-            sample, error, late_s = None, refused, 0.0
+            sample = None
+            error = refused
+            late_s = 0.0
         if "unseen" not in request.query_params:
             self._last_viewed_s = time.monotonic()
         viewed_s = self._last_viewed_s

@@ -45,5 +45,6 @@ def serve(request: Request) -> Response:
     if request.headers.get("if-none-match") == tag:
         return Response(None, 304, headers)
     if "gzip" in request.headers.get("accept-encoding", ""):
-        content, headers["content-encoding"] = compressed, "gzip"
+        content = compressed
+        headers["content-encoding"] = "gzip"
     return Response(content, 200, headers, _TYPES[path.suffix])

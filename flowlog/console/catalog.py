@@ -83,7 +83,8 @@ class CatalogCache(Cluster):
 
     def _within(self, *, intervals: float) -> tuple[Catalog, Any]:
         """Callers at the same time share one request."""
-        asked_s, last = time.monotonic(), self._last
+        asked_s = time.monotonic()
+        last = self._last
         if last is not None and asked_s - last[0].read_s < intervals * last[0].interval_s:
             return last
         with self._lock:

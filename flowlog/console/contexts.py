@@ -71,7 +71,9 @@ class Contexts:
 
     def close(self) -> None:
         with self._lock:
-            contexts, self._open, self._is_closed = self._open.values(), {}, True
+            contexts = self._open.values()
+            self._open = {}
+            self._is_closed = True
         for context in contexts:
             context.closing.set()
         for context in contexts:

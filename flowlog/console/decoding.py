@@ -45,7 +45,8 @@ class DeclaredFormats:
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._lock = cluster, threading.Lock()
+        self._cluster = cluster
+        self._lock = threading.Lock()
         self._types = PublishedTypes(cluster)
         self._formats: dict[str, tuple[str, str]] = {}
         self._expiry_s = 0.0
@@ -53,7 +54,8 @@ class DeclaredFormats:
     def __call__(self, topic: str) -> tuple[str, str]:
         with self._lock:
             if is_stale := time.monotonic() >= self._expiry_s:
-                self._types, self._formats = PublishedTypes(self._cluster), {}
+                self._types = PublishedTypes(self._cluster)
+                self._formats = {}
             if topic not in self._formats:
                 try:
                     found = self._types.of_topic(topic)
@@ -79,7 +81,8 @@ class Decoder:
         published: Callable[[str], Sequence[str]] = lambda _: ("", ""),
     ) -> None:
         """`published` gives the formats that apps declare for the keys and the values of a topic."""
-        self._formats, self._published = formats, published
+        self._formats = formats
+        self._published = published
         self._retry_s = 0.0
 
     def text(self, data: bytes, declared: str = "") -> tuple[str, str | None]:

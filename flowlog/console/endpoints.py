@@ -126,7 +126,8 @@ class Endpoints:
         parameters = _Parameters(function, own_count=2)
 
         async def handle(request: Request) -> Response:
-            given, has_left = parameters.of_json(await _body(request)), threading.Event()
+            given = parameters.of_json(await _body(request))
+            has_left = threading.Event()
             context = await self.admit(request, rule, given)
 
             def is_cancelled() -> bool:

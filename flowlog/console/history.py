@@ -29,7 +29,8 @@ class History:
         self._times.append(max(at_ms, self._times[-1]) if self._times else at_ms)
         del self._times[: bisect_left(self._times, self._times[-1] - KEPT_MS)]
         for key in values.keys() | self._series.keys():
-            series, value = self._series.setdefault(key, array("f")), values.get(key)
+            series = self._series.setdefault(key, array("f"))
+            value = values.get(key)
             series.append(nan if value is None else value)
             del series[: -len(self._times)]
             if value is None and isnan(series[0]) and all(map(isnan, series)):

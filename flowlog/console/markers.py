@@ -155,7 +155,8 @@ class MarkerCounter:
                         tally.take(offsets[part], batches)
 
     def _fetch(self, offsets: Mapping[Partition, int]) -> dict[Partition, bytes]:
-        m, share = messages.fetch.request, ROUND_BYTES // len(offsets)
+        m = messages.fetch.request
+        share = ROUND_BYTES // len(offsets)
 
         def row(part: Partition) -> Any:
             size = max(share, PARTITION_BYTES_MIN)

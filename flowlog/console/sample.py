@@ -197,7 +197,8 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
     }
     lags: Mapping[str, Mapping[Partition, Unread]] = {}
     with _part(sample, "offsets"):
-        sample.ends, sample.ends_s = end_offsets(cluster, led), time.monotonic()
+        sample.ends = end_offsets(cluster, led)
+        sample.ends_s = time.monotonic()
         lags = _lags(cluster, sample, commits)
     groups = {}
     for summary in summaries:
@@ -247,7 +248,8 @@ def _read_quorum(cluster: Cluster, sample: Sample) -> None:
     """ZooKeeper clusters and hosted ones refuse these requests, which is no problem."""
     try:
         with closing(ClusterAdmin(cluster.settings)) as admin:
-            sample.state, sample.has_quorum = admin.describe(sample.state.partitions), True
+            sample.state = admin.describe(sample.state.partitions)
+            sample.has_quorum = True
             for broker in sample.state.brokers:
                 if not broker.is_away and broker.node_id not in sample.unreachable:
                     sample.problems += admin.set_aside_on(broker)

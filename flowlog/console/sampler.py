@@ -81,7 +81,8 @@ class Sampler:
 
     def late_s(self) -> float:
         """How long the next sample has taken so far, if that is unusually long; else 0."""
-        sample, taken_s = self._sample, time.monotonic() - self._started_s
+        sample = self._sample
+        taken_s = time.monotonic() - self._started_s
         return taken_s if sample and taken_s > LATE_S + sample.catalog.interval_s else 0.0
 
     def forget(self) -> None:
@@ -113,7 +114,8 @@ class Sampler:
     def _run(self) -> None:
         before: Sample | None = None
         while True:
-            wanted, pause_s = self._wanted, INTERVAL_MIN_S
+            wanted = self._wanted
+            pause_s = INTERVAL_MIN_S
             started_s = self._started_s = time.monotonic()
             outcome = self._take(before)
             self._started_s = inf

@@ -65,7 +65,8 @@ class Scan:
             left={part: offsets for part, offsets in ranges.items() if offsets.record_count > 0}
         )
         found: dict[Partition, list[Document]] = {part: [] for part in page.left}
-        started_s, size = time.monotonic(), self.limit
+        started_s = time.monotonic()
+        size = self.limit
         while wanted := [p for p in page.left if len(found[p]) < self.limit]:
             round_s = time.monotonic()
             windows = {part: self._window(page.left[part], size) for part in wanted}

@@ -78,10 +78,12 @@ def read_events(response: HttpResponse) -> Iterator[bytes]:
 
 
 def _refusal(address: str, response: HttpResponse) -> FlowlogError:
-    message, hint = f"the worker at {address} answers with status {response.status}", ""
+    message = f"the worker at {address} answers with status {response.status}"
+    hint = ""
     with suppress(ValueError, KeyError, TypeError):
         fields = json.loads(response.read(65536))
-        message, hint = str(fields["error"]), str(fields.get("hint", ""))
+        message = str(fields["error"])
+        hint = str(fields.get("hint", ""))
     match response.status:
         case 400:
             return ConfigError(message, hint=hint)

@@ -155,7 +155,8 @@ class Queries:
             with open_request(
                 self._access, self._address, "GET", url, timeout_s=TIMEOUT_S
             ) as response:
-                status, body = response.status, response.read()
+                status = response.status
+                body = response.read()
         except OSError:
             return None
         if status in (404, 503):  # no such key yet, or not ready

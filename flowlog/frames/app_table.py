@@ -39,7 +39,9 @@ class AppTable(Source):
         self.name = requests.table
         self.is_whole = False
         """Whether it has all rows."""
-        self._requests, self._stack, self._watch = requests, stack, watch
+        self._requests = requests
+        self._stack = stack
+        self._watch = watch
         self._filters: list[RowFilter] | None = None
         """The filters whose rows have been fetched."""
         self._lock = threading.Lock()
@@ -70,7 +72,8 @@ class AppTable(Source):
         elif filters is None:
             self._filters = None
         elif filters != self._filters:
-            self._copy, self._filters = self._fetch(filters, self._sample), filters
+            self._copy = self._fetch(filters, self._sample)
+            self._filters = filters
             if not self._copy.has_final_types(columns) or not self._fits_sample(columns):
                 self.read_whole()
         if not self.schema.equals(before, check_metadata=True):
@@ -87,7 +90,8 @@ class AppTable(Source):
         Raises:
             StateError: WINDOWS_EXPIRED, all of them are.
         """
-        last_start_ms, kept_ms = self._requests.expired["start"], self._requests.expired["end"]
+        last_start_ms = self._requests.expired["start"]
+        kept_ms = self._requests.expired["end"]
         if start_ms > last_start_ms or since_ms >= kept_ms:
             return
         oldest: dict[int, int] = {}  # A partition's sample begins with its oldest window.
@@ -108,7 +112,8 @@ class AppTable(Source):
 
     def read_whole(self) -> None:
         if not self.is_whole:
-            self._copy, self.is_whole = self._fetch([_ALL_ROWS]), True
+            self._copy = self._fetch([_ALL_ROWS])
+            self.is_whole = True
 
     @property
     def schema(self) -> Any:
@@ -143,7 +148,8 @@ class AppTable(Source):
         yield from self._copy.scan(columns, selection)
 
     def _fits_sample(self, columns: Collection[str]) -> bool:
-        own, sampled = self._copy.schema, self._sample.schema
+        own = self._copy.schema
+        sampled = self._sample.schema
         return all(own.field(name) == sampled.field(name) for name in columns)
 
     def _fetch(self, filters: list[RowFilter], sample: TableSource | None = None) -> TableSource:
@@ -153,7 +159,8 @@ class AppTable(Source):
         return self._fetch_once(filters, sample)
 
     def _fetch_once(self, filters: list[RowFilter], sample: TableSource | None) -> TableSource:
-        listed, pages = self._requests.listed, self._requests.pages(filters)
+        listed = self._requests.listed
+        pages = self._requests.pages(filters)
         copy = TableSource(self.name, listed, pages, self._stack, self._watch, sample=sample)
         if copy.has_value_bytes:
             self._watch.warnings[f"bytes {self.name}"] = (

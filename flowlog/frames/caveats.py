@@ -47,8 +47,11 @@ def unfilled_caveat(path: FieldPath) -> Caveat:
 
 def caveats_of(finder: TypeFinder, column: str) -> Iterator[Caveat]:
     for path, leaf in finder.leaves(column):
-        found, doubt, names = leaf.data_type(), leaf.own_doubt(path), leaf.class_names
-        problems, looks_like = [], "number" if "number" in names else ""
+        found = leaf.data_type()
+        doubt = leaf.own_doubt(path)
+        names = leaf.class_names
+        problems = []
+        looks_like = "number" if "number" in names else ""
         if len(names) > 1 and found.kind in ("text", "json"):
             problems.append(f"mixed types ({', '.join(names)})")
         if doubt:

@@ -60,7 +60,10 @@ class Converter:
 
     def __init__(self, name: str, key: Serde[Any], value: Serde[Any], *, skips: bool) -> None:
         """`skips`: whether an invalid row is left out with a warning."""
-        self._name, self._key, self._value, self._skips = name, key, value, skips
+        self._name = name
+        self._key = key
+        self._value = value
+        self._skips = skips
         self._keys = KeyColumn(plain_of(key))
         self._values = None if is_untyped(value) else ValueColumns(plain_of(value))
         self._dicts: list[Any] = []
@@ -116,7 +119,8 @@ class Converter:
         `published`: the type that is published for plain dicts, such as that of their Parquet file.
         """
         if self._problems:
-            count, first = len(self._problems), self._problems[0]
+            count = len(self._problems)
+            first = self._problems[0]
             log.warning("%d invalid rows are left out; the first is %s", count, first)
         table = pa.concat_tables(self._tables)
         if self._values is None:
@@ -138,7 +142,8 @@ class Converter:
 
 
 def _decoded(column: Any, serde: Serde[Any]) -> list[Any]:
-    decode, encoded = serde.decode, column.to_pylist()
+    decode = serde.decode
+    encoded = column.to_pylist()
     if column.null_count:
         return [None if data is None else decode(data) for data in encoded]
     return list(map(decode, encoded))
@@ -185,12 +190,11 @@ def _raw_batches(connection: Connection, topic: str, selection: Selection) -> Ba
             if records := list(connection.read(part)):
                 yield within(_batch_of(records), selection)
         return
-    cluster, watch = connection.cluster, Watch(connection.check_open)
+    cluster = connection.cluster
+    watch = Watch(connection.check_open)
     with ExitStack() as stack:
-        ranges, formats = (
-            committed_ranges(cluster, [topic], watch)[topic],
-            Formats(open_decoder(cluster, stack)),
-        )
+        ranges = committed_ranges(cluster, [topic], watch)[topic]
+        formats = Formats(open_decoder(cluster, stack))
         source = TopicSource(cluster, topic, ranges, TopicOptions(), SourceTypes(), formats, watch)
         yield from source.raw(selection)
     for warning in watch.warnings.values():

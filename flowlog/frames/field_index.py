@@ -67,14 +67,17 @@ class IndexedScan:
             skipped = known[: bisect_left(known, low, key=attrgetter("greatest"))]
             if skipped and skipped[-1].offset >= wanted.start:
                 self.ranges[number] = OffsetRange(skipped[-1].offset, wanted.end)
-                self._new[number], self._unchecked[number] = skipped, skipped[-1]
+                self._unchecked[number] = skipped[-1]
+                self._new[number] = skipped
                 self._greatest[number] = skipped[-1].greatest
             elif wanted.start <= starts[number]:
-                self._new[number], self._greatest[number] = [], _LEAST
+                self._new[number] = []
+                self._greatest[number] = _LEAST
 
     def note(self, raw: Any, values: Any) -> None:
         """Take the next raw batch, and its field as integers. Raises ColumnsChangedError."""
-        runs, begin = pc.run_end_encode(raw["partition"]), 0
+        runs = pc.run_end_encode(raw["partition"])
+        begin = 0
         for number, end in zip(runs.values.to_pylist(), runs.run_ends.to_pylist(), strict=True):
             if number in self._new:
                 self._note_run(number, raw[begin:end], values[begin:end])

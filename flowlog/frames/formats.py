@@ -128,7 +128,8 @@ class Formats:
 
     def use(self, schemas: Decoder) -> None:
         """Go on with another decoder, because the last one is closed."""
-        self.schemas, self._unknown = schemas, {}
+        self.schemas = schemas
+        self._unknown = {}
 
     def value_reading(
         self, sample: Sequence[bytes], asked: Format, declared: PartType = UNDECLARED
@@ -173,7 +174,8 @@ class Formats:
 
         None if the keys have no other type than text or bytes.
         """
-        form, described = declared.format, declared.type
+        form = declared.format
+        described = declared.type
         if asked in ("text", "bytes", "raw") or (asked == "msgpack" != form):
             return None
         if binary := binary_decoder(form):
@@ -312,7 +314,8 @@ class Formats:
     def _debezium_rows(self, declared: PartType) -> Decode:
         from flowlog.streams.serdes.formats.debezium import OWN_EVENT
 
-        read, convert = self._debezium_reader("after"), _debezium_converter(declared)
+        read = self._debezium_reader("after")
+        convert = _debezium_converter(declared)
 
         def decode(data: bytes) -> Any:
             if data.startswith(OWN_EVENT):
@@ -327,7 +330,8 @@ class Formats:
         return decode
 
     def _debezium_keys(self, declared: PartType) -> Decode:
-        read, convert = self._debezium_reader(None), _debezium_converter(declared)
+        read = self._debezium_reader(None)
+        convert = _debezium_converter(declared)
 
         def decode(data: bytes) -> Any:
             if not (data.startswith(b"{") or is_framed(data)):
@@ -341,7 +345,8 @@ class Formats:
 def _debezium_converter(declared: PartType) -> Callable[[Any, Any], dict[str, Any]]:
     from flowlog.streams.serdes.formats.debezium_columns import Columns
 
-    convert, type_of = Columns(**declared.options).convert, cache(describe)
+    convert = Columns(**declared.options).convert
+    type_of = cache(describe)
     types = {field.name: field.type for field in declared.type.fields}
 
     def cell(name: str, value: Any, schema: Any) -> Any:

@@ -34,7 +34,9 @@ class KeyLayout:
         """`is_text`: without a declaration, keys that are text need no decoder."""
         self.is_read_as_stored = False
         self.plain_type = pa.binary() if is_bytes else pa.string()
-        self._declared, self._is_text, self._problem = declared, is_text, ""
+        self._declared = declared
+        self._is_text = is_text
+        self._problem = ""
         fields = (DataField("_key", declared.type),) if declared else ()
         self._layout = Layout(source, (), DataType("record", fields=fields))
 
@@ -77,7 +79,8 @@ class KeyLayout:
 
     def _rows(self, keys: Any) -> list[dict[str, Any]]:
         assert self._declared is not None
-        decode, rows = self._declared.decode, []
+        decode = self._declared.decode
+        rows = []
         for key in keys.to_pylist():
             try:
                 rows.append({} if key is None else {"_key": decode(key)})

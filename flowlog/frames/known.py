@@ -31,7 +31,8 @@ class KnownTopics:
         """The last result of `find` for this key, unless that is too old."""
         found_s, found = self._entries.pop(key, (0.0, None))
         if found is None or time.monotonic() - found_s > kept_s:
-            found_s, found = time.monotonic(), find()
+            found_s = time.monotonic()
+            found = find()
         self._entries[key] = found_s, found
         if len(self._entries) > _ENTRIES_MAX:
             del self._entries[next(iter(self._entries))]

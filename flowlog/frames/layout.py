@@ -77,7 +77,9 @@ class Layout:
         Without `keeps_text`, see `with_times_in_text` and `fine_times`.
         """
         self._keeps_text = keeps_text
-        self._source, self._declared, self._columns_max = source, declared, columns_max
+        self._source = source
+        self._declared = declared
+        self._columns_max = columns_max
         self._types = {field.name: field.type for field in declared.fields}
         if declared.kind not in ("record", "map", "null"):
             self._types["value"] = declared
@@ -130,7 +132,8 @@ class Layout:
         for key in dict.fromkeys(chain.from_iterable(rows)):
             if key not in self._finders:
                 self._add_field(key)
-            values, column = field_values(rows, key), self.columns.get(self._names[key])
+            values = field_values(rows, key)
+            column = self.columns.get(self._names[key])
             if is_sample:
                 present = [cell for cell in values if cell is not None]
                 self._add_values(key, present[:: len(present) // _STUDIED + 1])
@@ -174,7 +177,8 @@ class Layout:
         """Give each mixed field the type that it has in these rows, apart from its words."""
         for key in self._finders:
             if paths := self._mixed_paths(key):
-                mixed, typed = self._finders[key], []
+                mixed = self._finders[key]
+                typed = []
                 for value in (cell for cell in field_values(rows, key) if cell is not None):
                     self._finders[key] = self._new_finder(key)
                     self._add_values(key, [value])
@@ -248,7 +252,8 @@ class Layout:
 
     def read_as_stored(self, names: Collection[str]) -> None:
         """See `Source.read_as_stored`. The columns that change must be learned again."""
-        changed, self._as_stored = self._as_stored.symmetric_difference(names), set(names)
+        changed = self._as_stored.symmetric_difference(names)
+        self._as_stored = set(names)
         for key, name in self._names.items():
             if name in changed:
                 self._finders[key] = self._new_finder(key)

@@ -48,14 +48,17 @@ class PublishedTypes:
     """The types that apps have published, read from all their type logs once, on first use."""
 
     def __init__(self, cluster: Cluster, known: KnownTopics | None = None) -> None:
-        self._cluster, self._known = cluster, known
+        self._cluster = cluster
+        self._known = known
 
     def of_topic(self, topic: str) -> SourceTypes:
         """The types that apps have published for a topic.
 
         Raises ClientError if the cluster does not respond. A log that cannot be read is a warning.
         """
-        found, declared, unread = SourceTypes(), [], {}
+        found = SourceTypes()
+        declared = []
+        unread = {}
         for name, entries in self._logs.items():
             if isinstance(entries, FlowlogError):
                 unread[name] = entries
@@ -114,7 +117,8 @@ class PublishedTypes:
                 with suppress(ValueError, FlowlogError):
                     value = PartType.from_json(entry.value)
                     if value.format == "json" and not self._is_recreated(topic, entry.topic_id):
-                        fields, items = value.type.fields, value.type.items
+                        fields = value.type.fields
+                        items = value.type.items
                         if value.type.kind == "map" and items[1].kind == "text":
                             fields = (DataField("*", items[1]),)
                         for member in fields:

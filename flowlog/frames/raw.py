@@ -85,10 +85,8 @@ def _left_count(bounds: ReadBounds) -> int:
 
 
 def _directly(cluster: Cluster, ranges: Mapping[Partition, OffsetRange], watch: Watch) -> Batches:
-    bounds, collected = (
-        ReadBounds(ranges, 3 * cluster.timeout_s, None),
-        _Collector(min(ranges).topic),
-    )
+    bounds = ReadBounds(ranges, 3 * cluster.timeout_s, None)
+    collected = _Collector(min(ranges).topic)
     with closing(Fetcher(cluster.settings, timeout_s=cluster.timeout_s)) as fetcher:
         fetcher.assign(
             {(part.topic, part.number): offsets.start for part, offsets in ranges.items()}
@@ -153,8 +151,11 @@ class _Collector:
         self._partitions += struct.pack("=i", number) * (self.count - before)
 
     def take(self) -> Any:
-        taken, partitions, self._partitions = self._columns.take(), self._partitions, bytearray()
-        count, header_count = taken["count"], taken["header_count"]
+        taken = self._columns.take()
+        partitions = self._partitions
+        self._partitions = bytearray()
+        count = taken["count"]
+        header_count = taken["header_count"]
         names = _array(pa.large_binary(), header_count, *taken["header_names"])
         values = _array(pa.large_binary(), header_count, *taken["header_values"])
         headers = pa.StructArray.from_arrays(

@@ -54,7 +54,10 @@ class UndecodedError(FlowlogError):
 
     def __init__(self, message: str, part: str, topic: str, *, partition: int, offset: int) -> None:
         super().__init__(message, code="INVALID_RECORD")
-        self.part, self.topic, self.partition, self.offset = part, topic, partition, offset
+        self.part = part
+        self.topic = topic
+        self.partition = partition
+        self.offset = offset
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,14 +117,14 @@ class RecordColumns:
         key = options.key
         if key == "auto" and self.reading.format == "debezium":
             key = "debezium"
-        declared, is_text = (
-            formats.key_reading(keys, key, types.key),
-            key in ("auto", "text", "any", "raw"),
-        )
+        declared = formats.key_reading(keys, key, types.key)
+        is_text = key in ("auto", "text", "any", "raw")
         self._key = KeyLayout(topic, declared, is_text=is_text, is_bytes=key == "bytes")
         self._decode_key = stray_bytes.key_decoder(formats.key_decoder(key), key, keys)
         self._decode_value = stray_bytes.value_decoder(self.reading, options.value)
-        self._topic, self._types, self._formats = topic, types, formats
+        self._topic = topic
+        self._types = types
+        self._formats = formats
         self._decoding = threading.Lock()
 
     @property
@@ -251,7 +254,8 @@ class RecordColumns:
         return arrays
 
     def _fast_values(self, raw: Any, plan: Plan) -> dict[str, Any] | None:
-        values, known = raw["value"], self.layout.columns
+        values = raw["value"]
+        known = self.layout.columns
         columns = [known[name] for name in plan.values]
         if self.reading.format in ("text", "bytes") and columns:
             with suppress(*MISFITS):
@@ -308,7 +312,8 @@ class RecordColumns:
         return decoded
 
     def _report(self, raw: Any, at: int, part: str, problem: str, plan: Plan) -> None:
-        partition, offset = raw["partition"][at].as_py(), raw["offset"][at].as_py()
+        partition = raw["partition"][at].as_py()
+        offset = raw["offset"][at].as_py()
         place = f"at offset {offset} of {self._topic}-{partition}"
         if plan.on_error == "fail":
             message = f"the {part} {place} cannot be decoded: {problem}"

@@ -43,7 +43,9 @@ class TableRequests:
 
     def __init__(self, cluster: Cluster, address: str, table: str, watch: Watch) -> None:
         self.table = table
-        self._cluster, self._address, self._watch = cluster, address, watch
+        self._cluster = cluster
+        self._address = address
+        self._watch = watch
         self._request_count = 0
         self.expired: Fields = {"start": -1, "end": 0}
         """Of the latest window that may be past its retention, in any answer so far."""
@@ -69,11 +71,13 @@ class TableRequests:
             # Each answer has a bounded size, however large the rows are.
             if len(page) == PAGE_ROWS or self._request_count > request_count + _PAGE_REQUESTS:
                 yield page
-                page, request_count = [], self._request_count
+                page = []
+                request_count = self._request_count
         yield page
 
     def _partition(self, read: FilteredRead, batch: Fields) -> Iterator[tuple[str, Fields]]:
-        partition, snapshot = batch["partition"], batch["snapshot"]
+        partition = batch["partition"]
+        snapshot = batch["snapshot"]
         while batch["snapshot"] == snapshot:
             yield from zip(batch["order"], batch["entries"], strict=True)
             if batch["next"] is None:
@@ -109,14 +113,18 @@ class TableRequests:
     def _ask(self, path: str, body: bytes | None = None) -> Any:
         self._watch.check()
         self._request_count += 1
-        access, timeout_s = self._cluster.settings.http, self._cluster.timeout_s + _WAIT_S
-        address, method = self._address, "GET" if body is None else "POST"
+        access = self._cluster.settings.http
+        timeout_s = self._cluster.timeout_s + _WAIT_S
+        address = self._address
+        method = "GET" if body is None else "POST"
         try:
             with open_request(access, address, method, path, body, timeout_s=timeout_s) as response:
-                status, answer = response.status, from_json(response.read(_ANSWER_BYTES_MAX))
+                status = response.status
+                answer = from_json(response.read(_ANSWER_BYTES_MAX))
             if status == 200:
                 return answer
-            problem, hint = answer["error"], str(answer.get("hint", ""))
+            problem = answer["error"]
+            hint = str(answer.get("hint", ""))
         except (OSError, ValueError, KeyError, TypeError) as error:
             message = f"the worker at {address} does not respond: {error}"
             raise FlowlogError(message, code="CANNOT_CONNECT") from None

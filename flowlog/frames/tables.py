@@ -58,7 +58,8 @@ class TableSource(Source):
         self._sample = sample
         self.name = table
         self.has_value_bytes = False
-        self._watch, types = watch, table_types(listed)
+        self._watch = watch
+        types = table_types(listed)
         self._value_kind = types.value.type.kind
         self._has_text_keys = listed.get("key_type", {}).get("format") in ("str", "text", "json")
         self._own = _OWN | (_OF_WINDOWS if listed.get("kind") == "window" else {})

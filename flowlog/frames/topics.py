@@ -52,7 +52,8 @@ def open_topics(
     Raises:
         ClientError: TOPIC_NOT_FOUND, or the cluster does not respond.
     """
-    ranges, formats = committed_ranges(cluster, topics, watch), Formats(schemas)
+    ranges = committed_ranges(cluster, topics, watch)
+    formats = Formats(schemas)
     published = published or PublishedTypes(cluster)
     return {
         topic: TopicSource(
@@ -68,10 +69,8 @@ def committed_ranges(
     """What can be read now, by topic and partition. Raises as `open_topics`."""
     wanted = [part for topic in topics for part in offsets.partitions_of(cluster, topic)]
     written = offsets.end_offsets(cluster, wanted)
-    ends, starts = (
-        offsets.last_stable_offsets(cluster, wanted),
-        offsets.start_offsets(cluster, wanted),
-    )
+    ends = offsets.last_stable_offsets(cluster, wanted)
+    starts = offsets.start_offsets(cluster, wanted)
     if held := [str(part) for part in wanted if ends[part] < written[part]]:
         watch.warnings["open"] = f"an open transaction hides the last records of {', '.join(held)}"
     ranges: dict[str, dict[int, OffsetRange]] = {topic: {} for topic in topics}
@@ -101,11 +100,15 @@ class TopicSource(Source):
         self.name = topic
         self.ranges = ranges
         self.options = options
-        self._cluster, self._formats, self._watch = cluster, formats, watch
-        self._types, self._has_values = types, False
+        self._cluster = cluster
+        self._formats = formats
+        self._watch = watch
+        self._types = types
+        self._has_values = False
         self.is_sampled = not options.samples_all
         """Whether some records have had no say in the columns."""
-        self._known, self._has_learned = known, False
+        self._known = known
+        self._has_learned = False
         self._as_stored: set[str] = set()
         self._starts = {number: span.start for number, span in ranges.items()}
         self._is_from_end = known is not None and self.is_sampled
@@ -142,7 +145,8 @@ class TopicSource(Source):
 
     def sample_both_ends(self) -> bool:
         """Take the columns from both ends of the topic. Returns whether they were only from its end."""
-        was_from_end, self._is_from_end = self._is_from_end, False
+        was_from_end = self._is_from_end
+        self._is_from_end = False
         if was_from_end and vars(self).pop("columns", None) and self._as_stored:
             self.read_as_stored(self._as_stored)
         return was_from_end
@@ -220,7 +224,8 @@ class TopicSource(Source):
         if self._is_from_end and (sample := self._last_records(count)):
             return sample
         while True:
-            heads, tails = {}, {}
+            heads = {}
+            tails = {}
             for number, span in self.ranges.items():
                 heads[number] = OffsetRange(span.start, min(span.start + count, span.end))
                 tails[number] = OffsetRange(max(heads[number].end, span.end - count), span.end)
@@ -233,7 +238,8 @@ class TopicSource(Source):
     def _last_records(self, count: int) -> list[Any]:
         """Only those that the brokers have themselves: an object store may be slow, or away."""
         parts = [Partition(self.name, number) for number in self.ranges]
-        local, tails = offsets.local_start_offsets(self._cluster, parts), {}
+        local = offsets.local_start_offsets(self._cluster, parts)
+        tails = {}
         for part in parts:
             span = self.ranges[part.number]
             start = max(span.start, local.get(part, 0), span.end - count)
@@ -284,14 +290,16 @@ class TopicSource(Source):
             firsts = offsets.offsets_for_time(self._cluster, partitions, selection.since_ms)
         ranges = {}
         for partition in partitions:
-            own, asked = self.ranges[partition.number], wanted[partition.number]
+            own = self.ranges[partition.number]
+            asked = wanted[partition.number]
             start = max(own.start, asked.start, firsts.get(partition, 0))
             ranges[partition.number] = OffsetRange(start, max(start, min(own.end, asked.end)))
         return ranges
 
     def raw(self, selection: Selection = EVERYTHING) -> Batches:
         """The selected records as batches of `raw.RAW`, none of them empty."""
-        ranges, field = self.select(selection), selection.field
+        ranges = self.select(selection)
+        field = selection.field
         with closing(self._read(ranges) if field is None else self._by(field, ranges)) as batches:
             for raw in batches:
                 if len(raw := within(raw, selection)):
@@ -337,10 +345,8 @@ class TopicSource(Source):
     def _learn_selected(self, selection: Selection) -> None:
         """A field that is mixed only together with the sample gets the type of the selected records."""
         self.learn_from(partial(self.raw, selection))
-        is_first, self._has_learned = (
-            not self._has_learned,
-            True,
-        )  # Else two scans might take turns.
+        is_first = not self._has_learned
+        self._has_learned = True  # Else two scans might take turns.
         if is_first and self._is_from_end and self.columns.layout.forget_mixed():
             self.learn_from(partial(self.raw, selection))
 

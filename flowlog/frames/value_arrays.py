@@ -48,7 +48,8 @@ def column_type(described: DataType) -> Any:
 
 
 def value_array(described: DataType, values: Sequence[Any]) -> Any:
-    kind, classes = described.kind, set(map(type, values)) - {NoneType}
+    kind = described.kind
+    classes = set(map(type, values)) - {NoneType}
     if not classes:
         return pa.nulls(len(values), column_type(described))
     if classes <= _TAKEN_BY_ARROW.get(kind, set()):
@@ -64,7 +65,8 @@ def value_array(described: DataType, values: Sequence[Any]) -> Any:
 
 def fitted_array(described: DataType, stored: Any) -> Any:
     """Like `value_array`, from an array of the values as they are stored."""
-    kind, final = described.kind, column_type(described)
+    kind = described.kind
+    final = column_type(described)
     if stored.null_count == len(stored):
         return pa.nulls(len(stored), final)
     if pa.types.is_nested(stored.type) or pa.types.is_nested(final):
@@ -79,7 +81,8 @@ def fitted_array(described: DataType, stored: Any) -> Any:
 
 
 def _fitted_parts(described: DataType, stored: Any) -> Any:
-    kind, nulls = described.kind, stored.is_null()
+    kind = described.kind
+    nulls = stored.is_null()
     if kind == "list" and pa.types.is_list(stored.type):
         items = fitted_array(described.items[0], stored.values)
         return pa.ListArray.from_arrays(stored.offsets, items, mask=nulls)
@@ -160,10 +163,8 @@ def _nested_array(described: DataType, values: Sequence[Any], classes: set[type]
         classes = set(map(type, values)) - {NoneType}
     if not classes <= ({list, tuple} if described.kind == "list" else {dict}):
         raise TypeError(f"a value is no {described.kind}")
-    nulls, values = (
-        pa.array([value is None for value in values], pa.bool_()),
-        [value or {} for value in values],
-    )
+    nulls = pa.array([value is None for value in values], pa.bool_())
+    values = [value or {} for value in values]
     if described.kind == "record":
         names = [field.name for field in described.fields]
         if not set(names).issuperset(chain.from_iterable(values)):

@@ -286,7 +286,8 @@ def has_records(batches: bytes) -> bool:
 
 def end_offset_of(batches: Buffer) -> int:
     """The offset after the last of one or more whole batches, read from their headers alone."""
-    position, last = 0, 0
+    position = 0
+    last = 0
     while position < len(batches):
         last = position
         position += LENGTH_PREFIX_BYTES + int.from_bytes(batches[last + 8 : last + 12], "big")

@@ -58,8 +58,10 @@ def check_single_lz4_frame(data: memoryview) -> None:
     if len(data) < len(LZ4_HEADER) or data[:4] != LZ4_HEADER[:4]:
         raise CorruptBatchError("lz4: no frame header")
     flags = data[4]
-    content_size, dictionary_id = 8 * bool(flags & 0x08), 4 * bool(flags & 0x01)
-    block_checksum, content_checksum = 4 * bool(flags & 0x10), 4 * bool(flags & 0x04)
+    content_size = 8 * bool(flags & 0x08)
+    dictionary_id = 4 * bool(flags & 0x01)
+    block_checksum = 4 * bool(flags & 0x10)
+    content_checksum = 4 * bool(flags & 0x04)
     position = len(LZ4_HEADER) + content_size + dictionary_id
     while size := int.from_bytes(data[position : position + 4], "little"):
         position += 4 + (size & ~STORED_BIT) + block_checksum

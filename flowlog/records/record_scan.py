@@ -40,7 +40,8 @@ def scan_records(chunks: Iterable[Buffer], record_count: int) -> Iterator[Scanne
     position = 0
     for _ in range(record_count):
         if len(data) - position < VARINT_MAX_BYTES:
-            data, position = _filled(source, data[position:], VARINT_MAX_BYTES), 0
+            data = _filled(source, data[position:], VARINT_MAX_BYTES)
+            position = 0
         size, start = read_varint(data, position)
         if size <= 0:
             raise CorruptBatchError(f"record length {size}")
@@ -49,9 +50,12 @@ def scan_records(chunks: Iterable[Buffer], record_count: int) -> Iterator[Scanne
             if size > JOINED_BYTES_MAX:
                 record = _LongRecord(source, data[start:], size)
                 yield record.scan()
-                data, position = record.rest, 0
+                data = record.rest
+                position = 0
                 continue
-            data, start, position = _filled(source, data[start:], size), 0, size
+            data = _filled(source, data[start:], size)
+            start = 0
+            position = size
             if size > len(data):
                 raise CorruptBatchError("the last record is cut short")
         yield _scan(data, start, position)
@@ -67,7 +71,8 @@ def check_first_records(data: Buffer, position: int, count: int) -> tuple[int, i
     Raises:
         CorruptBatchError: records are missing or malformed, or offset deltas do not count from 0.
     """
-    largest_delta, data_end = 0, len(data)
+    largest_delta = 0
+    data_end = len(data)
     for place in range(count):
         if position >= data_end:
             raise CorruptBatchError("fewer records than the header declares")
@@ -127,7 +132,8 @@ def timestamp_of(batch: RecordBatchView, timestamp_delta: int) -> int:
 
 def _filled(source: Iterator[Buffer], data: Buffer, wanted: int) -> bytes:
     """Extend `data` with chunks until it has `wanted` bytes or the source is exhausted."""
-    parts, size = [data], len(data)
+    parts = [data]
+    size = len(data)
     while size < wanted and (chunk := next(source, None)) is not None:
         parts.append(chunk)
         size += len(chunk)

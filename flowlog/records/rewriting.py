@@ -119,7 +119,8 @@ def assign_offset(
     batch: RecordBatchView, *, base_offset: int, leader_epoch: int
 ) -> tuple[Buffer, ...]:
     """The buffers to write for `batch`, which must be alone in its buffer; updates the view."""
-    batch.base_offset, batch.leader_epoch = base_offset, leader_epoch
+    batch.base_offset = base_offset
+    batch.leader_epoch = leader_epoch
     buffer = batch.buffer
     if isinstance(buffer, bytes) or (isinstance(buffer, memoryview) and buffer.readonly):
         start = _START.pack(base_offset, batch.batch_length, leader_epoch)

@@ -295,7 +295,8 @@ def _validate_records(view: RecordBatchView, codec: int) -> bool:
     record_count = view.record_count
     if record_count * RECORD_BYTES_MIN > size_bytes * EXPANSION_MAX[codec]:
         raise _invalid(f"{record_count} records cannot fit in {size_bytes} bytes")
-    buffer, start = view.buffer, view.position + HEADER_BYTES
+    buffer = view.buffer
+    start = view.position + HEADER_BYTES
     is_small = record_count <= FEW_RECORDS_MAX
     if codec:
         magic = MAGICS[codec]

@@ -40,7 +40,9 @@ def read_varint(
         if high < 0x80:  # Nearly all others take two.
             folded = byte & 0x7F | high << 7
             return (folded >> 1) ^ -(folded & 1), position + 2
-        folded, shift, end = 0, 0, position + max_bytes
+        folded = 0
+        shift = 0
+        end = position + max_bytes
         while True:
             folded |= (byte & 0x7F) << shift
             position += 1

@@ -172,7 +172,8 @@ class Registry:
 
     def _request[T](self, path: str, answer: type[T], body: Schema | None = None) -> T:
         """Send a request, with retries. Each request can be repeated safely."""
-        deadline_s, pause_s = time.monotonic() + self._timeout_s, BACKOFF_S.first
+        deadline_s = time.monotonic() + self._timeout_s
+        pause_s = BACKOFF_S.first
         while True:
             url = self._urls[0]
             try:
@@ -199,13 +200,15 @@ class Registry:
         from flowlog.base.http_client import HttpClient
 
         tls = self._tls() if url.scheme == "https" else None
-        timeout_s, target = min(REQUEST_TIMEOUT_S, self._timeout_s), url.path.rstrip("/") + path
+        timeout_s = min(REQUEST_TIMEOUT_S, self._timeout_s)
+        target = url.path.rstrip("/") + path
         method, encoded = ("GET", None) if body is None else ("POST", msgspec.json.encode(body))
         headers = self._headers(url) | ({"Authorization": login} if login else {})
         try:
             client = HttpClient(url, tls, timeout_s=timeout_s)
             with closing(client), client.request(method, target, encoded, headers) as response:
-                status, answer = response.status, response.read(RESPONSE_BYTES_MAX)
+                status = response.status
+                answer = response.read(RESPONSE_BYTES_MAX)
                 challenge = response.getheader("www-authenticate") or ""
             lacks_login = status == 401 and "Authorization" not in headers
             if lacks_login and (login := self._login_for(url, challenge)):
@@ -263,7 +266,8 @@ class _PersonalRegistry(Registry):
         self, url: str, timeout_s: float, own_login: Callable[[], str] | None, ca: str
     ) -> None:
         super().__init__(url, timeout_s=timeout_s)
-        self._own_login, self._cluster_ca = own_login, ca
+        self._own_login = own_login
+        self._cluster_ca = ca
 
     def _login_for(self, url: SplitResult, challenge: str) -> str:
         if self._own_login is None:

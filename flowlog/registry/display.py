@@ -119,7 +119,8 @@ def json_encoder(
     schema_id: int, schema: Resolved, message: str | None = None
 ) -> Callable[[bytes], bytes]:
     """A function from JSON to framed bytes. It may raise anything for JSON that does not fit."""
-    head, encode = head_of(schema_id), parse(schema).json_encoder(message)
+    head = head_of(schema_id)
+    encode = parse(schema).json_encoder(message)
     return lambda text: head + encode(text)
 
 

@@ -253,7 +253,8 @@ class Client:
         wait: Duration = WAIT,
     ) -> Answer[Any]:
         """Like `get` or `windows`, with where the answer comes from; see `Table.ask`."""
-        reader, options = self._reader(table), read_options(wait, stale_ok, after)
+        reader = self._reader(table)
+        options = read_options(wait, stale_ok, after)
         reader.after(after, wait, [key]).wait()
         if isinstance(table, WindowedTable):
             return reader.windows(reader.query(key, since, until), options, limit)
@@ -478,7 +479,8 @@ class Client:
 
         if isinstance(source, Topic):
             return read_topic(self._connection, source, since, until, skips=skip_invalid)
-        queries, node = self._queries(), source._as_node()
+        queries = self._queries()
+        node = source._as_node()
         with naming_versions(queries, FlowlogError):
             with suppress(VersionSwitchedError):  # The caller has seen no row yet.
                 return read_table(self._connection, queries, node, since, until, skips=skip_invalid)

@@ -146,7 +146,8 @@ class FolderLock:
         Raises:
             ConfigError: the folder is in use.
         """
-        until_s, is_noted = time.monotonic() + TURN_WAIT_S, False
+        until_s = time.monotonic() + TURN_WAIT_S
+        is_noted = False
         while not self._try_lock():
             holder = self._holder()
             is_lasting = holder is not None and holder.use != "command"
@@ -303,7 +304,8 @@ def _wait_for_empty_groups(settings: ClientSettings, note: Callable[[str], None]
     from flowlog.client.cluster import Cluster
     from flowlog.streams.transports.direct.transport import admin_of
 
-    admin, until_s = admin_of(Cluster(settings)), time.monotonic() + MEMBERS_WAIT_S
+    admin = admin_of(Cluster(settings))
+    until_s = time.monotonic() + MEMBERS_WAIT_S
     if groups := list(filter(admin.members, admin.group_names())):
         note("waiting for the broker to notice that the last worker was killed")
     while (groups := list(filter(admin.members, groups))) and time.monotonic() < until_s:

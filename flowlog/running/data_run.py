@@ -77,16 +77,22 @@ class DataRun:
     def __init__(
         self, app: RunnableApp, admin: Admin, folder: DataFolder, consent: Consent, files: ReadFiles
     ) -> None:
-        self._app, self._admin, self._consent, self._files = app, admin, consent, files
-        self._topology, self._folder = app.topology(), folder
-        self.record_dir, name = folder.path / "code", name_and_version(app.topology().app)[0]
+        self._app = app
+        self._admin = admin
+        self._consent = consent
+        self._files = files
+        self._topology = app.topology()
+        self._folder = folder
+        self.record_dir = folder.path / "code"
+        name = name_and_version(app.topology().app)[0]
         self.record_file = RecordFile(self.record_dir, name)
         files.keep_in(self.record_dir, name)
         files.watch()
         self._digests = StepDigests(self._topology)
         if app in _AFTER_RUNS:
             self._digests.undo_run(*_AFTER_RUNS[app])
-        self.recomputed, self.lacks_late_rows = "", False
+        self.recomputed = ""
+        self.lacks_late_rows = False
         self._last_warning = ""
 
     @property
@@ -164,7 +170,8 @@ class DataRun:
     def _explain(self, recompute: Recompute, decision: Decision) -> None:
         """Say why the results are not recomputed. Raises StateError unless a worker would go on."""
         assert decision.plan is not None, "the plan has the risks"
-        consent, edit = self._consent, recompute.edit
+        consent = self._consent
+        edit = recompute.edit
         problem = f"{decision.reason}, and recomputing would {'; '.join(decision.plan.risks)}"
         hint = f"to recompute anyway, run again with {consent.option('yes')}"
         if any(reread.gone for reread in (decision.rereads or {}).values()):

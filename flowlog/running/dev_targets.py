@@ -59,7 +59,9 @@ class DevTargets:
         *,
         asks_at_start: bool = True,
     ) -> None:
-        self._app, self._admin, self._ask = app, admin, ask
+        self._app = app
+        self._admin = admin
+        self._ask = ask
         self._record_file = RecordFile(record_dir, name_and_version(app.topology().app)[0])
         self.earlier = EarlierRows(admin, app.topology(), record_dir)
         self._unfinished = DataFolder.named(record_dir.parent).unfinished_run
@@ -210,7 +212,8 @@ class DevTargets:
 
     def _remember(self, ended: threading.Event) -> None:
         """Keep noting what the sinks write while the worker runs, because it may be killed."""
-        pause_s, is_last = POLL_S, False
+        pause_s = POLL_S
+        is_last = False
         while not is_last:
             is_last = ended.wait(pause_s)
             with suppress(FlowlogError):

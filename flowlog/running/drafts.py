@@ -48,14 +48,18 @@ class Drafts:
         is_whole: bool,
     ) -> None:
         """`confirm` raises unless the user agrees. Each of its risks follows "Replacing the rows would"."""
-        self._admin, self._sinks, self._is_whole = admin, sinks, is_whole
-        self._confirm, self._agreed = confirm, set[str]()
+        self._admin = admin
+        self._sinks = sinks
+        self._is_whole = is_whole
+        self._confirm = confirm
+        self._agreed = set[str]()
         self._stack = ExitStack()
         self._begun: list[tuple[DeclaredSink, Draft]] = []
 
     def begin(self, replaced_ids: Mapping[str, Collection[str]]) -> dict[str, Sink]:
         """Return what the sinks are to write to. `replaced_ids`: by sink; see `ClearableSink.draft`."""
-        draft_sinks, shared = dict[str, Sink](), dict[Any, Any]()
+        draft_sinks = dict[str, Sink]()
+        shared = dict[Any, Any]()
         for declared in self._sinks:
             if isinstance(declared.sink, ClearableSink):
                 run = replace(outside_run(self._admin, declared)[1], counts_rows=True)

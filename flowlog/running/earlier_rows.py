@@ -75,7 +75,9 @@ class EarlierRows:
         """`record_dir`: in the data folder; None on a cluster, or for a run of the whole input."""
         self.ids: set[str] = set()
         self.sinks: list[DeclaredSink] = []
-        self._admin, self._topology, self._is_whole = admin, topology, is_whole
+        self._admin = admin
+        self._topology = topology
+        self._is_whole = is_whole
         self._all_sinks = sinks_of(topology)
         self._sources = [
             connector for connector in topology.connectors if isinstance(connector, DeclaredSource)
@@ -111,7 +113,8 @@ class EarlierRows:
         away.
         """
         self._survey_targets()
-        ids, risks = {*self._whole_ids}, list[str]()
+        ids = {*self._whole_ids}
+        risks = list[str]()
         for record, sinks in self._earlier_writers():
             writer_risks = [] if record.data_id == WHOLE_INPUT else list(self._risks(record, sinks))
             if any(self._facts(sink, ()).is_shared for sink in sinks):
@@ -155,7 +158,9 @@ class EarlierRows:
         `agrees`: gets what replacing the rows would do, if that is more than taking back old results.
         """
         self._survey_targets()
-        ids, risks, sinks = set[str](), list[str](), list[DeclaredSink]()
+        ids = set[str]()
+        risks = list[str]()
+        sinks = list[DeclaredSink]()
         for record, written in self._earlier_writers():
             if written := [sink for sink in written if not self._facts(sink, ()).is_shared]:
                 ids.update(record.sink_ids)
@@ -169,7 +174,9 @@ class EarlierRows:
         )
         risks = list(dict.fromkeys(risks))
         if not risks or agrees(risks):
-            self.ids, self.sinks, risks = ids, sinks, []
+            self.ids = ids
+            self.sinks = sinks
+            risks = []
         self._plan_overwritten(agrees, "start at a terminal, and agree")
         self._note_plan()
         if not risks:
@@ -244,7 +251,8 @@ class EarlierRows:
         """Note what the sinks write, for later data. Return whether all their ids are known."""
         if self._own is None or self.sinks or not self._all_sinks:
             return not self.sinks
-        own, topology = self._own, self._topology
+        own = self._own
+        topology = self._topology
         ids = self._whole_ids if self._is_whole else self._current_ids()
         files = dict(own.files)
         for source in self._sources:

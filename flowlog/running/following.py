@@ -60,7 +60,8 @@ class Following:
         self._withdrawals = Withdrawals(record_dir, app)
         self._withdrawn_at_start = self._withdrawals.read()
         record = self.record_file.read() or CodeRecord()
-        self._inputs, self._keeps_state = FileInputs(topology), keeps_state
+        self._inputs = FileInputs(topology)
+        self._keeps_state = keeps_state
         self._accepted = {
             (source, name) for source, names in record.accepted.items() for name in names
         }
@@ -107,7 +108,8 @@ class Following:
             self.has_files_back = True
 
     def _defers(self, worker: Worker, source: str, change: SourceChange) -> bool:
-        inputs, name = self._inputs, shown_path(change.name)
+        inputs = self._inputs
+        name = shown_path(change.name)
         is_accepted = (source, change.name) in self._accepted
         self._accepted.discard((source, change.name))
         if not inputs.needs_recompute(source, change):

@@ -68,7 +68,8 @@ def run_once(
     consent: Consent,
 ) -> RunSummary:
     """Resolve the settings, and run the app to the end of its input; see `App.run_once`."""
-    file, cluster = load_config(profile=profile), None
+    file = load_config(profile=profile)
+    cluster = None
     named = bootstrap or next(
         (str(value) for name, value in (properties or {}).items() if name in BOOTSTRAP_NAMES), None
     )
@@ -99,14 +100,19 @@ class Run:
         if consent.yes and consent.keep_state:
             raise ConfigError("a run either recomputes or keeps its state", hint="leave one out")
         self._is_whole = cluster is None and data_dir is None
-        self._app, self._results = app, RunResults(app, is_whole=self._is_whole)
+        self._app = app
+        self._results = RunResults(app, is_whole=self._is_whole)
         self._sinks = [
             connector
             for connector in app.topology().connectors
             if isinstance(connector, DeclaredSink)
         ]
-        self._cluster, self._own, self._data_dir = cluster, own, data_dir
-        self._topology, self._consent, self._files = app.topology(), consent, files
+        self._cluster = cluster
+        self._own = own
+        self._data_dir = data_dir
+        self._topology = app.topology()
+        self._consent = consent
+        self._files = files
         self._worker: Worker | None = None
         self._data: DataRun | None = None
         self._counts = RunCounts()
@@ -131,7 +137,8 @@ class Run:
                 reader_group=self._app.topology().app,
                 replication_factor=self._app.replication_factor,
             )
-            admin, record_dir = admin_of(Cluster(settings)), None
+            admin = admin_of(Cluster(settings))
+            record_dir = None
             if self._data_dir is not None:
                 folder = DataFolder.named(self._data_dir)
                 self._data = DataRun(self._app, admin, folder, self._consent, self._files)
@@ -170,7 +177,9 @@ class Run:
         *,
         owns_process: bool,
     ) -> RunSummary:
-        data, following, confirm = self._data, None, self._consent.confirm_replacing
+        data = self._data
+        following = None
+        confirm = self._consent.confirm_replacing
         for passes_left in reversed(range(PASSES_MAX)):
             if data is not None:
                 following, decision = data.prepare(earlier.ids)

@@ -126,12 +126,14 @@ class Connecting:
             return ClientSettings(), None  # A test needs neither the file nor its secrets.
         settings, worker = configure(*self._given, self._worker_options or WorkerSettings())
         share_login_with_registry(self._app, settings)
-        group, copies = self._app.topology().app, self._app.replication_factor
+        group = self._app.topology().app
+        copies = self._app.replication_factor
         settings = replace(settings, reader_group=group, replication_factor=copies)
         return settings, None if self._worker_options is None else worker
 
     def _end(self) -> _Block:
-        block, self._block = self._block, None
+        block = self._block
+        self._block = None
         assert block is not None
         return block
 
@@ -195,7 +197,8 @@ class _Block:
 
     def leave(self) -> bool:
         """Return whether the task was cancelled, and only for the worker's failure."""
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         return task is not None and self._has_cancelled and task.uncancel() == 0
 
     def _request_cancel(self, working: Future[None], loop: asyncio.AbstractEventLoop) -> None:

@@ -140,7 +140,8 @@ class ReadFiles:
         return Path(os.path.realpath(path)).is_relative_to(next(marked, own))
 
     def _remember(self, *, as_current: bool, ignored: Collection[str] = ()) -> None:
-        stored, now = self._stored(), dict[str, str]()
+        stored = self._stored()
+        now = dict[str, str]()
         for path in self._known(stored):
             if self._is_output(path, stored):
                 now[path] = _WRITTEN
@@ -187,7 +188,8 @@ class ReadFiles:
             return
         if (folder := _folder_of_caller(frame, self._owns_process)) is None:
             return
-        self._is_written[name], path = is_written, os.path.abspath(name)
+        path = os.path.abspath(name)
+        self._is_written[name] = is_written
         if is_written:
             self._written.add(path)
         elif _is_app_file(path, folder, frame):

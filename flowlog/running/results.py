@@ -83,7 +83,8 @@ class RunTable:
 
     def rows(self) -> list[tuple[Any, Any]]:
         """The keys and values, as a list; see `Stream.rows`."""
-        key_of, value_of = self.key_serde.decode, self.value_serde.decode
+        key_of = self.key_serde.decode
+        value_of = self.value_serde.decode
 
         def item(row: Row) -> tuple[Any, Any]:
             value = None if row.value is None else value_of(row.value)
@@ -180,7 +181,8 @@ class RunResults:
     """
 
     def __init__(self, app: RunnableApp, *, is_whole: bool) -> None:
-        self._app, self._is_whole = app, is_whole
+        self._app = app
+        self._is_whole = is_whole
         topology = app.topology()
         self._final = final_steps(topology)
         self._has_sinks = any(connector.kind == "sink" for connector in topology.connectors)
@@ -326,13 +328,15 @@ class _ClosedStores:
         Raises StateError if the table has changed since the run, or a worker has it open.
         """
         folders = StoreFolders(self._folder, _reading_memory(), self._neighbors)
-        positions, stores = self._positions.get(node.name, {}), {}
+        positions = self._positions.get(node.name, {})
+        stores = {}
         with ExitStack() as stack:
             for partition, was in positions.items():
                 if not folders.has_task(node.name, partition):
                     raise _changed(node)
                 store = stack.enter_context(closing(folders.open_store(node.name, partition)))
-                now, stores[partition] = store.position(), store
+                now = store.position()
+                stores[partition] = store
                 if (now.changelog_id, now.inputs) != (was.changelog_id, was.inputs):
                     raise _changed(node)
             rows = Rows(
@@ -376,7 +380,8 @@ class _Collector:
 
     def __init__(self, node: Node, topic: str) -> None:
         assert node.value_serde is not None, node.name
-        self._node, self._values = node, plain_of(node.value_serde)
+        self._node = node
+        self._values = plain_of(node.value_serde)
         self._failure = ""
         self.sink = add_sink(
             node,
@@ -401,7 +406,8 @@ class _Collector:
             return b""
 
     def keep(self, admin: Admin) -> RunTable:
-        spool, node = _Spool(), self._node
+        spool = _Spool()
+        node = self._node
         ranges = stable_ranges(admin, admin.partitions([self.sink.topic.name]))
         for messages in read_by_time(admin, ranges):
             spool.add(
@@ -429,7 +435,8 @@ class _Collector:
 
     def _window_row(self, key: bytes, value: bytes, timestamp_ms: int) -> Row:
         """The row of a window. Such rows are ordered by their start, and then by key."""
-        node, sort_key = self._node, key[-START_BYTES:] + key
+        node = self._node
+        sort_key = key[-START_BYTES:] + key
         if node.window is None:
             return Row(sort_key, key, value, timestamp_ms)
         assert node.key_serde is not None, node.name

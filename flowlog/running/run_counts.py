@@ -68,7 +68,9 @@ class RunCounts:
             del counts[name]
 
     def summary(self, last: Worker, *, lacks_late_rows: bool) -> RunSummary:
-        steps, sources, statuses = self._of_steps, self._of_sources, last.connectors.statuses()
+        steps = self._of_steps
+        sources = self._of_sources
+        statuses = last.connectors.statuses()
         sinks = [status for status in statuses if status.kind == "sink"]
         of_sinks = Counter({sink.name: sink.skipped + sink.dead_letters for sink in sinks})
         late = +steps["late"]

@@ -35,8 +35,11 @@ class RunPass:
         *,
         is_whole: bool,
     ) -> None:
-        self._app, self._settings, self._worker = app, settings, worker
-        self._following, self._is_whole = following, is_whole
+        self._app = app
+        self._settings = settings
+        self._worker = worker
+        self._following = following
+        self._is_whole = is_whole
 
     def run(
         self,
@@ -52,7 +55,8 @@ class RunPass:
             KeyboardInterrupt: someone has set `stop`.
             FlowlogError: as for a worker.
         """
-        worker, ended = self._worker, threading.Event()
+        worker = self._worker
+        ended = threading.Event()
         watch = RunWatch(worker, (stop, ended))
         for orders in worker.connectors.orders.values():
             orders.is_once = True
@@ -78,7 +82,8 @@ class RunPass:
         return is_current
 
     def _process(self, watch: RunWatch) -> bool:
-        worker, following = self._worker, self._following
+        worker = self._worker
+        following = self._following
         watch.until(watch.unfinished_source)
         if following is not None:
             if following.deferred_count:
@@ -104,7 +109,8 @@ class RunPass:
 
         Views that read the clock show one moment, so that they agree and come to rest.
         """
-        worker, end = self._worker, self._worker.input_end
+        worker = self._worker
+        end = self._worker.input_end
         if any(node.time.shows_present for _, node in self._app.topology().stores()):
             end.stops_clock = True
             watch.until(lambda: "" if end.is_clock_reached and worker.is_ready() else "the views")

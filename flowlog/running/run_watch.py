@@ -42,8 +42,10 @@ class RunWatch:
     """
 
     def __init__(self, worker: Worker, stops: Collection[threading.Event]) -> None:
-        self._worker, self._stops = worker, stops
-        self._connectors, self._counters = worker.connectors, worker.counters
+        self._worker = worker
+        self._stops = stops
+        self._connectors = worker.connectors
+        self._counters = worker.counters
         self._standby_s: dict[str, float] = {}
 
     @property
@@ -52,7 +54,8 @@ class RunWatch:
 
     def until(self, missing: Callable[[], str]) -> None:
         """Wait until the function names nothing to wait for, or the worker stops."""
-        report_s, count = time.monotonic() + REPORT_S, self._record_count()
+        report_s = time.monotonic() + REPORT_S
+        count = self._record_count()
         pause_s = FIRST_PAUSE_S
         while (awaited := missing()) and not self.is_stopped:
             time.sleep(pause_s)
@@ -63,7 +66,9 @@ class RunWatch:
                         f"{status.kind} {status.name} keeps failing: {status.error}"
                     )
             if time.monotonic() > report_s:
-                report_s, before, count = report_s + REPORT_S, count, self._record_count()
+                report_s = report_s + REPORT_S
+                before = count
+                count = self._record_count()
                 level = logging.WARNING if count == before else logging.INFO
                 log.log(level, "still waiting for %s", awaited)
 
@@ -112,14 +117,16 @@ class RunWatch:
 
     def replays(self, connection: KafkaConnection, *, of_sinks: bool) -> None:
         letters = LetterLog(admin_of(connection.cluster), connection.topology.app)
-        last_count, until_s = 0, inf
+        last_count = 0
+        until_s = inf
 
         def missing() -> str:
             nonlocal last_count, until_s
             waiting = letters.read().replays.waiting.values()
             count = sum(bool(letter.sink_record) == of_sinks for _, letter in waiting)
             if count != last_count:
-                last_count, until_s = count, time.monotonic() + REPLAY_S
+                until_s = time.monotonic() + REPLAY_S
+                last_count = count
             if count and time.monotonic() > until_s:
                 log.warning("the run has not replayed %s", plural(count, "waiting dead letter"))
                 return ""

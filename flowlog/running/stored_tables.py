@@ -90,7 +90,8 @@ class StoredTables:
     """
 
     def __init__(self, opened: OpenFolder, stack: ExitStack) -> None:
-        admin, folder = admin_of(Cluster(opened.settings)), opened.folder
+        admin = admin_of(Cluster(opened.settings))
+        folder = opened.folder
         records = {record.app: record for record in read_records(folder)}
         with_stores = {path.name for path in folder.state_dir.glob("*") if path.is_dir()}
         live = live_names(admin, {*records, *with_stores})
@@ -119,7 +120,8 @@ class _StoredApp:
     global_rows: Any = None
 
     def __init__(self, folder: DataFolder, app: AppRecord, admin: Admin, stack: ExitStack) -> None:
-        self._folder, self._admin = folder, admin
+        self._folder = folder
+        self._admin = admin
         self._stack = stack.enter_context(ExitStack())
         counts = admin.partition_counts()
         changelogs = {table.name: changelog_topic(app.app, table.name) for table in app.tables}
@@ -176,7 +178,8 @@ class _StoredApp:
             return self._stores[table]
 
     def _open(self, table: str, partition: int, stack: ExitStack) -> Store:
-        record, store = self._records[table], cast(Store, MemoryStore())
+        record = self._records[table]
+        store = cast(Store, MemoryStore())
         if self._folders.has_task(table, partition):
             store = stack.enter_context(closing(self._folders.open_store(table, partition)))
         changelog = Partition(changelog_topic(self.topology.app, table), partition)
@@ -248,7 +251,8 @@ class _ShownStore:
     """
 
     def __init__(self, snapshot: Any) -> None:
-        self.position, self.scan_index = snapshot.position, snapshot.scan_index
+        self.position = snapshot.position
+        self.scan_index = snapshot.scan_index
         self._get_stored: Callable[[bytes], bytes | None] = snapshot.get
 
     def get(self, key: bytes) -> bytes | None:
@@ -292,7 +296,8 @@ class _RecordedSerde(Serde[Any]):
 
 
 def _node_of(record: TableRecord, ends: Mapping[int, int]) -> StoreNode:
-    key, value = PartType.from_json(record.key), PartType.from_json(record.value)
+    key = PartType.from_json(record.key)
+    value = PartType.from_json(record.value)
     form = value.format if value.format in TEXT_FORMATS else "json"
     values = _serde_of(record.value_name, PartType(form, value.type))
     node = _RecordedNode(
@@ -313,7 +318,8 @@ def _serde_of(name: str, part: PartType) -> Serde[Any]:
     """A serde that reads plain Python values, and has the name and the type of the app's own serde."""
     form, _, inner = part.format.partition(":")
     if form in ("windowed", "session"):
-        keys, size_ms = _plain_serde(inner), part.options.get("size_ms")
+        keys = _plain_serde(inner)
+        size_ms = part.options.get("size_ms")
         end_of = None if size_ms is None else size_ms.__add__
         plain = session_serde(keys) if form == "session" else windowed_serde(keys, end_of, size_ms)
     else:

@@ -137,7 +137,8 @@ class TableRecorder:
 
     def __init__(self, folder: DataFolder, topology: Callable[[], Topology]) -> None:
         """`topology` returns the worker's, which says what stores share a database once it opens them."""
-        self._folder, self._topology = folder, topology
+        self._folder = folder
+        self._topology = topology
         self._nodes = {
             node.name: node for _, node in topology().tables() if node.name == node.public_name
         }
@@ -216,7 +217,8 @@ class _ShownRows:
     """
 
     def __init__(self, node: StoreNode, store: RocksStore) -> None:
-        self._node, self._store = node, store
+        self._node = node
+        self._store = store
         formula = (
             node.aggregation.formula if isinstance(node, FoldNode) and node.aggregation else ""
         )
@@ -252,7 +254,9 @@ class _ShownRows:
         return mark if is_valid else None
 
     def _write(self) -> None:
-        store, node, mark = self._store, self._node, self._last_mark()
+        store = self._store
+        node = self._node
+        mark = self._last_mark()
         if mark is not None and self._changed is not None:
             ends = self._write_rows(self._changed_rows(sorted(self._changed)), dict(mark.ends))
         else:
@@ -264,7 +268,8 @@ class _ShownRows:
         store.write_index([(SHOWN, msgspec.msgpack.encode(mark))])
 
     def _changed_rows(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, Row | None]]:
-        node, store = self._node, self._store
+        node = self._node
+        store = self._store
         for key in keys:
             if key < WINDOWS_END if node.window else key.startswith(node.stored_key(b"")):
                 stored = store.get(key)

@@ -40,7 +40,10 @@ class Trial:
         rows: Mapping[str, Sequence[OutRow]],
         left_out: Collection[str] = (),
     ) -> None:
-        self._app, self._admin, self._rows, self._left_out = app, admin, rows, left_out
+        self._app = app
+        self._admin = admin
+        self._rows = rows
+        self._left_out = left_out
         self._ranges = stable_ranges(admin, admin.partitions(topics))
         self.record_count = 0
         """How many records it has copied so far."""
@@ -78,7 +81,8 @@ class Trial:
 
         `on_error` is for bad records, and would hide a typo.
         """
-        got, failed = Counter[str](), Counter[str]()
+        got = Counter[str]()
+        failed = Counter[str]()
         for task in counters.snapshot().values():
             for name, step in task.steps.items():
                 got[name] += (step.records or task.topics.get(name, 0)) - step.unmatched

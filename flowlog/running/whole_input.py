@@ -46,7 +46,9 @@ class WholeInputApp:
 
     def __init__(self, app: RunnableApp) -> None:
         """Raises ConfigError if the app would have no input."""
-        self.name, self.processing, self.partitions = app.name, app.processing, app.partitions
+        self.name = app.name
+        self.processing = app.processing
+        self.partitions = app.partitions
         self.replication_factor: int | None = None
         self._app = app
         _check_input(app.topology())
@@ -136,7 +138,8 @@ def check_targets(sinks: Sequence[DeclaredSink], partition_count: int) -> None:
         ):
             offsets = writer.stored_offsets()
         if offsets is None:
-            reason, hint = "cannot tell what an earlier run has written", _KEEP_STATE
+            reason = "cannot tell what an earlier run has written"
+            hint = _KEEP_STATE
         elif offsets:
             reason = "has the rows of an earlier run, which it cannot replace"
             hint = f"write to a new target. To use that one more than once, also {_KEEP_STATE}"

@@ -100,7 +100,8 @@ class Workers:
 
     def _stop(self) -> list[str]:
         self._app.set_query_service(None)
-        children, self._children = self._children, []
+        children = self._children
+        self._children = []
         for child in children:
             child.close_input()
         return [failure for child in children if (failure := child.failure())]
@@ -110,8 +111,11 @@ class _Child(ChildProcess):
     """One worker process, as its parent sees it."""
 
     def __init__(self, name: str, order: ChildSettings, packed_app: bytes) -> None:
-        self.name, self._last_line, self._ready = name, "no output", threading.Event()
-        command, parts = python_command("-c", CHILD), (msgspec.msgpack.encode(order), packed_app)
+        self.name = name
+        self._last_line = "no output"
+        self._ready = threading.Event()
+        command = python_command("-c", CHILD)
+        parts = (msgspec.msgpack.encode(order), packed_app)
         super().__init__(command, output=self._hear, errors=self._print, own_session=True)
         for part in parts:
             self.send(len(part).to_bytes(8, "big") + part)
@@ -138,7 +142,8 @@ def work() -> None:
     """In the child: run the app until standard input ends; 1 is the exit code of a failure."""
     configure_logging(logging.INFO, form="%(levelname)s %(message)s")
     order = msgspec.msgpack.decode(_read_part(), type=ChildSettings)
-    stop, ready = threading.Event(), os.fdopen(os.dup(1), "wb", buffering=0)
+    stop = threading.Event()
+    ready = os.fdopen(os.dup(1), "wb", buffering=0)
     os.dup2(2, 1)  # Keep the app's output out of the readiness pipe.
     try:
         app, properties = unpack_with_properties(_read_part())

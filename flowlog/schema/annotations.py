@@ -96,7 +96,8 @@ class _AnnotationReader:
         return replace(self._read(hint), annotation=hint)
 
     def _read(self, hint: Any) -> DataType:
-        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        origin = typing.get_origin(hint) or hint
+        arguments = typing.get_args(hint)
         if origin is Annotated:
             return reduce(_with_note, arguments[1:], self.read(arguments[0]))
         if origin in (typing.Union, types.UnionType):
@@ -261,7 +262,8 @@ def _with_note(described: DataType, note: Any) -> DataType:
 
 
 def _without_notes(hint: Any) -> Any:
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if origin in (typing.Union, types.UnionType):
         return reduce(or_, map(_without_notes, arguments))
     return _without_notes(arguments[0]) if origin is Annotated else hint

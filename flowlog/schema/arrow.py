@@ -89,9 +89,11 @@ def _has_own_type(collection: DataType, use: ArrowUse) -> bool:
 
 
 def _decimal_type(described: DataType, use: ArrowUse) -> Any:
-    precision, scale = described.precision or DECIMAL_PRECISION, described.scale
+    precision = described.precision or DECIMAL_PRECISION
+    scale = described.scale
     if scale is None or not 0 <= scale <= precision <= (76 if use == "file" else DECIMAL_PRECISION):
-        precision, scale = DECIMAL_PRECISION, DECIMAL_SCALE
+        precision = DECIMAL_PRECISION
+        scale = DECIMAL_SCALE
     return (pa.decimal128 if precision <= DECIMAL_PRECISION else pa.decimal256)(precision, scale)
 
 

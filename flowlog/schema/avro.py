@@ -176,7 +176,8 @@ class _SchemaWriter:
         raise _refused(path, f"{getattr(hint, '__name__', hint)} has no Avro type")
 
     def _enum(self, described: DataType, path: str) -> Any:
-        name, symbols = described.name or path.replace(".", "_"), list(map(str, described.symbols))
+        name = described.name or path.replace(".", "_")
+        symbols = list(map(str, described.symbols))
         if not all(map(_NAME.fullmatch, [name, *symbols])):
             return "string"
         if not self._claim(name, set(symbols), path):
@@ -184,7 +185,8 @@ class _SchemaWriter:
         return self._named.setdefault(name, {"type": "enum", "name": name, "symbols": symbols})
 
     def _record(self, described: DataType, path: str) -> Any:
-        name, fields = described.name or path.replace(".", "_"), list(described.fields)
+        name = described.name or path.replace(".", "_")
+        fields = list(described.fields)
         if not self._claim(name, described.cls, path):
             return name
         if described.tag:

@@ -49,7 +49,8 @@ class ClassFinder(TypeFinder):
         return found.optional(found.is_optional or self.has_nulls)
 
     def _without_nulls(self) -> DataType:
-        categories, classes = self._counts.keys(), self._classes
+        categories = self._counts.keys()
+        classes = self._classes
         if categories == {"object"} and self.fields:
             count = self._counts["object"]
             fields = (

@@ -134,8 +134,10 @@ class ClassWriter:
 
     def record(self, described: DataType, name: str, names: Mapping[str, str] | None = None) -> str:
         """Add its class, and return the class's name. `names`: attributes that the reader maps itself."""
-        fields, own = described.fields, self._class_name(name)
-        is_mapped, renames = names is not None, False
+        fields = described.fields
+        own = self._class_name(name)
+        is_mapped = names is not None
+        renames = False
         if names is None:
             self.left_out += [field.name for field in fields if _NO_ALIAS.search(field.name)]
             fields = tuple(field for field in fields if not _NO_ALIAS.search(field.name))

@@ -44,7 +44,8 @@ def for_columns(described: DataType) -> DataType:
         case "union":
             return combined(parts, are_alternatives=True)[0]
         case "decimal":
-            precision, scale = described.precision or DECIMAL_PRECISION, described.scale
+            precision = described.precision or DECIMAL_PRECISION
+            scale = described.scale
             fits = scale is not None and 0 <= scale <= precision <= DECIMAL_PRECISION
             return (
                 DataType("decimal", precision=precision, scale=scale)
@@ -148,7 +149,9 @@ def combined(
         return NULL, [()]
     if first.kind == "bytes":  # Their spellings differ.
         return NULL if are_alternatives else first, [()]
-    items, fields, paths = [], [], []
+    items = []
+    fields = []
+    paths = []
     for parts in zip(*(described.items for described in types), strict=True):
         item, inner = combined(parts, are_alternatives=are_alternatives)
         items.append(item)

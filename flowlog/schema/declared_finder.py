@@ -71,7 +71,8 @@ class _ScalarFinder(TypeFinder):
     def data_type(self) -> DataType:
         if self._misfit:
             return super().data_type()
-        declared, (whole, scale) = self._declared, self._digits
+        declared = self._declared
+        whole, scale = self._digits
         if declared.kind == "datetime":
             zones = self._zones or {declared.has_zone is not False}
             return replace(declared, has_zone=min(zones) if len(zones) == 1 else None)

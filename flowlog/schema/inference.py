@@ -280,7 +280,8 @@ class TypeFinder:
 
         It is "null" without a value, "text" for scalars of several kinds, and "json" for other mixtures.
         """
-        found, spelling = self._data_type(), ""
+        found = self._data_type()
+        spelling = ""
         if found.kind == "text" and self._classes - {str}:
             spelling = "mixed"
         elif found.kind in ("date", "datetime") and len(self.date_orders) == 1:
@@ -374,15 +375,19 @@ class TypeFinder:
         obstacles = [seen for seen in _OBSTACLES if seen in self._counts]
         option: tuple[str, ...] = ()
         if others:
-            category, reason = others[0], f"is no {looks_like}"
+            category = others[0]
+            reason = f"is no {looks_like}"
         elif obstacles:
-            category, reason = obstacles[0], _OBSTACLES[obstacles[0]]
+            category = obstacles[0]
+            reason = _OBSTACLES[obstacles[0]]
             option = _OPTIONS.get(category, ())
         elif self._has_unclear_dates:
-            category, reason = "unclear", "is a date whose order the other values do not settle"
+            category = "unclear"
+            reason = "is a date whose order the other values do not settle"
             option = ("dates", *sorted(self.date_orders or DATE_ORDERS))
         else:
-            category, reason = list(self._counts)[-1], "fits no number type with the other values"
+            category = list(self._counts)[-1]
+            reason = "fits no number type with the other values"
         return Doubt(path, *self._examples[category], reason, looks_like, option)
 
 

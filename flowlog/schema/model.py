@@ -199,7 +199,8 @@ def enum_value(value: Any) -> Any:
 
 def union_of(members: Iterable[DataType]) -> DataType:
     """The type of a value that has any of these types. None makes it optional, and is no member."""
-    is_optional, found = False, []
+    is_optional = False
+    found = []
     for member in members:
         is_optional |= member.is_optional
         for alternative in member.items if member.kind == "union" else [member.optional(False)]:

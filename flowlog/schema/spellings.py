@@ -144,7 +144,8 @@ def date_readings(cell: str) -> dict[str, datetime]:
         return {}
     year = _year(found["year"])
     if "first" in found.re.groupindex:
-        first, second = int(found["first"]), int(found["second"])
+        first = int(found["first"])
+        second = int(found["second"])
         orders = {DAY_FIRST: (year, second, first), MONTH_FIRST: (year, first, second)}
         if "gap" in found.re.groupindex and len(found["first"]) == 2:
             orders[YEAR_FIRST] = _year(found["first"]), second, int(found["year"])
@@ -257,7 +258,8 @@ def _unsigned(text: str) -> tuple[str, str]:
 
 
 def _clock(found: re.Match[str]) -> time:
-    hour, zone = int(found["hour"]), "Z" if found["utc"] else found["offset"] or ""
+    hour = int(found["hour"])
+    zone = "Z" if found["utc"] else found["offset"] or ""
     if found["half"]:
         if not 1 <= hour <= 12:
             raise ValueError("is not a time of day")

@@ -98,7 +98,8 @@ def postgres_type(described: DataType) -> str:
 
 def sqlite_type(described: DataType) -> str:
     """The type of a new column."""
-    precision, scale = described.precision or 0, described.scale or 0
+    precision = described.precision or 0
+    scale = described.scale or 0
     is_short = precision <= SQLITE_DIGITS or scale <= SQLITE_SCALE
     if precision > 0 and is_short and 0 <= scale <= precision:
         return "NUMERIC"

@@ -111,7 +111,8 @@ class TextReader:
 
     def number(self, text: str) -> str:
         """The text as a JSON number with all its digits."""
-        readings, mark = spellings.number_readings(text), self._conventions.decimal
+        readings = spellings.number_readings(text)
+        mark = self._conventions.decimal
         if mark is None and len(readings) > 1:
             fitting = self._fitting("decimal")
             if self._prefers_point and len(fitting) > 1 and "," not in text:
@@ -126,7 +127,8 @@ class TextReader:
         return moment.date()
 
     def moment(self, text: str) -> datetime:
-        moment, zone = self._as_written(text), self._conventions.tz
+        moment = self._as_written(text)
+        zone = self._conventions.tz
         if zone is None or moment.tzinfo is not None:
             return moment
         first, second = (moment.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
@@ -149,7 +151,8 @@ class TextReader:
             with suppress(ValueError):
                 return datetime.strptime(text.strip(), form)
             order = None
-        readings, is_short = spellings.date_readings(text), spellings.has_short_year(text)
+        readings = spellings.date_readings(text)
+        is_short = spellings.has_short_year(text)
         if form and is_short:
             raise ValueError(f"is not a date with {self._conventions.spelled('dates', form)}")
         if not readings and self._conventions.dates is None:
@@ -189,7 +192,8 @@ class TextReader:
 
 def _edge_of_gap(before: datetime, after: datetime, *, is_end: bool) -> datetime:
     """The first time after the clocks have jumped between these instants, or the last one before."""
-    zone, seconds = before.tzinfo, range(int(before.timestamp()) - 1, int(after.timestamp()) + 2)
+    zone = before.tzinfo
+    seconds = range(int(before.timestamp()) - 1, int(after.timestamp()) + 2)
     offset = datetime.fromtimestamp(seconds[-1], zone).utcoffset()
     at = bisect_left(
         seconds, True, key=lambda s: datetime.fromtimestamp(s, zone).utcoffset() == offset

@@ -113,7 +113,9 @@ def import_field_types(annotation: Any) -> None:
     Call it before msgspec or pydantic gets the type.
     """
     seen: dict[int, Any] = {}
-    waiting, classes, has_failed = [annotation], [], False
+    waiting = [annotation]
+    classes = []
+    has_failed = False
     while waiting:
         part = waiting.pop()
         if id(part) in seen or (isinstance(part, type) and part in _COMPLETE):
@@ -237,7 +239,8 @@ def _subscripted(origin: Any, arguments: tuple[Any, ...]) -> Any:
 
 def _arguments(annotation: Any) -> tuple[Any, ...]:
     """The arguments of an annotation that are types."""
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
     return () if origin is Literal else arguments[:1] if origin is Annotated else arguments
 
 
@@ -378,7 +381,8 @@ def _new_module_of(statement: ast.stmt, namespace: Namespace) -> str:
 
 
 def _is_running_script(module: str) -> bool:
-    spec, script = find_spec(module), getattr(sys.modules.get("__main__"), "__file__", None)
+    spec = find_spec(module)
+    script = getattr(sys.modules.get("__main__"), "__file__", None)
     if not (spec and spec.origin and script):
         return False
     return Path(spec.origin).resolve() == Path(script).resolve()

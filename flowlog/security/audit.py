@@ -54,7 +54,8 @@ class Audit:
         self, operation: Operation, resource: Resource, name: str, *, principal: str, host: str
     ) -> None:
         if (now_ms := self._clock.monotonic_ms()) >= self._period_end_ms:
-            self._period_end_ms, self._denials = now_ms + PERIOD_MS, {}
+            self._period_end_ms = now_ms + PERIOD_MS
+            self._denials = {}
         denials = self._denials.setdefault(principal, _Denials())
         denial = host, operation, resource, shortened(name, TEXT_MAX)
         if denials.is_cut_off or denial in denials.logged:
@@ -74,7 +75,8 @@ class Audit:
     def is_routine_due(self, name: str, *, principal: str) -> bool:
         """True once in `ROUTINE_PERIOD_MS` for each principal and existing resource."""
         if (now_ms := self._clock.monotonic_ms()) >= self._routine_end_ms:
-            self._routine_end_ms, self._routine = now_ms + ROUTINE_PERIOD_MS, set()
+            self._routine_end_ms = now_ms + ROUTINE_PERIOD_MS
+            self._routine = set()
         is_due = (principal, name) not in self._routine
         self._routine.add((principal, name))
         return is_due

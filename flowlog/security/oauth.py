@@ -31,7 +31,8 @@ class Resource:
         """Raises ConfigError for any other URL."""
         try:
             self._url = parts = urlsplit(url)
-            host, _ = parts.hostname or "", parts.port
+            host = parts.hostname or ""
+            _ = parts.port
         except ValueError:
             raise ConfigError("the OAuth provider's URL is malformed") from None
         self.is_file = parts.scheme == "file"
@@ -82,7 +83,8 @@ class ClientTokens:
         pair = f"{quote_plus(client_id)}:{quote_plus(secret)}"
         self._authorization = f"Basic {b64encode(pair.encode()).decode()}"
         self._lock = threading.Lock()
-        self._token, self._renew_s = "", 0.0
+        self._token = ""
+        self._renew_s = 0.0
 
     def get(self) -> str:
         """A token that is valid. Blocks. Raises OSError."""

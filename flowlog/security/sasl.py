@@ -19,7 +19,9 @@ from .stores import Store
 PLAIN: Final = "PLAIN"
 OAUTHBEARER: Final = "OAUTHBEARER"
 MECHANISMS: Final = (*SCRAMS, PLAIN, OAUTHBEARER)
-HANDSHAKE, AUTHENTICATE, VERSION = 17, 36, 1
+HANDSHAKE = 17
+AUTHENTICATE = 36
+VERSION = 1
 ITERATIONS_MAX: Final = 100_000
 """The server chooses the count, and must not keep the client busy with it."""
 RENEW_SHARE: Final = 0.8
@@ -125,7 +127,8 @@ def client_login(properties: Mapping[str, Any]) -> SaslLogin | None:
         )
     if mechanism == OAUTHBEARER:
         return SaslLogin(mechanism, get_token=_token_source(properties))
-    user, password = properties.get("sasl.username"), properties.get("sasl.password")
+    user = properties.get("sasl.username")
+    password = properties.get("sasl.password")
     if not (user and password):
         raise ConfigError(f"{mechanism} needs sasl.username and sasl.password")
     return SaslLogin(mechanism, str(user), str(password))

@@ -107,7 +107,8 @@ class Store:
 
         with self.parsing():
             key, own, others = load_key_and_certificates(content, self._password.encode() or None)
-        pem, pkcs8 = formats.Encoding.PEM, formats.PrivateFormat.PKCS8
+        pem = formats.Encoding.PEM
+        pkcs8 = formats.PrivateFormat.PKCS8
         blocks = [certificate.public_bytes(pem) for certificate in (own, *others) if certificate]
         blocks += [key.private_bytes(pem, pkcs8, formats.NoEncryption())] if key else []
         return b"".join(blocks)
@@ -120,7 +121,8 @@ class Store:
 
     def _java_error(self) -> ConfigError:
         path = self._paths[0]
-        source, target = shlex.quote(str(path)), shlex.quote(f"{path.with_suffix('')}-new.p12")
+        source = shlex.quote(str(path))
+        target = shlex.quote(f"{path.with_suffix('')}-new.p12")
         return ConfigError(
             f"cannot load {self}: it is a JKS store, which only Java reads",
             hint="convert it to PKCS12, and name the new file in the settings",

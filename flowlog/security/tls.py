@@ -125,7 +125,8 @@ class Tls:
             is_due = self._valid_from is not None and self._valid_from <= datetime.now(UTC)
             if contents == self._contents and not is_due:
                 return
-            self._contents, self._valid_from = contents, None
+            self._contents = contents
+            self._valid_from = None
             context, certificates = self._build(*contents)
             self._check_dates(certificates)
         except ConfigError as error:
@@ -133,8 +134,10 @@ class Tls:
                 logger.error("tls: the previous certificates stay in use: %s", error)
             self._problem = str(error)
             return
-        self._context, self._certificates = context, certificates
-        self._problem, self._next_warning_s = "", 0.0
+        self._context = context
+        self._certificates = certificates
+        self._problem = ""
+        self._next_warning_s = 0.0
         stores = filter(None, (self._settings.key_store, self._settings.trust_store))
         logger.info("tls: reloaded %s", ", ".join(map(str, stores)))
 
@@ -142,7 +145,8 @@ class Tls:
         """Only a certificate that is valid now may replace the one in use."""
         if not (store := self._settings.key_store):
             return
-        (_, start, end, _), now = certificates[0], datetime.now(UTC)
+        _, start, end, _ = certificates[0]
+        now = datetime.now(UTC)
         if end < now:
             raise ConfigError(f"the certificate in {store} has expired")
         if now < start:
@@ -155,7 +159,8 @@ class Tls:
     def _maybe_warn_of_expiry(self, now_s: float) -> None:
         if now_s < self._next_warning_s:
             return
-        self._next_warning_s, now = now_s + WARN_EVERY_S, datetime.now(UTC)
+        self._next_warning_s = now_s + WARN_EVERY_S
+        now = datetime.now(UTC)
         for certificate in self._certificates:
             if now > certificate.renewal:
                 logger.warning(
@@ -170,7 +175,8 @@ class Tls:
         settings = self._settings
         context = _server_context(settings) if self._is_server else _client_context(settings)
         versions = [VERSIONS[name] for name in settings.versions or VERSIONS]
-        context.minimum_version, context.maximum_version = min(versions), max(versions)
+        context.minimum_version = min(versions)
+        context.maximum_version = max(versions)
         context.options |= ssl.OP_NO_RENEGOTIATION
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # As Java: any entry is an anchor.
         chain = _load_key(context, settings.key_store, own) if settings.key_store else []
@@ -245,7 +251,8 @@ def _load_key(context: ssl.SSLContext, store: Store, contents: Contents) -> list
     from cryptography.hazmat.primitives import serialization as formats
     from cryptography.x509 import load_pem_x509_certificates
 
-    chain, key = store.certificates(contents), store.key(contents)
+    chain = store.certificates(contents)
+    key = store.key(contents)
     password = secrets.token_hex().encode()
     encryption = formats.BestAvailableEncryption(password)
     pem = key.private_bytes(formats.Encoding.PEM, formats.PrivateFormat.PKCS8, encryption)

@@ -86,10 +86,14 @@ class Catalog:
         actor: Actor,
         known: KnownTopics,
     ) -> None:
-        self._actor, self._known = actor, known
+        self._actor = actor
+        self._known = known
         self.sources: dict[Place, Source] = {}
-        self._cluster, self._decoding, self._schemas = cluster, decoding, schemas
-        self._stack, self._watch = stack, watch
+        self._cluster = cluster
+        self._decoding = decoding
+        self._schemas = schemas
+        self._stack = stack
+        self._watch = watch
         self._published = PublishedTypes(cluster, known)
         self._copies: dict[Place, AppTable] = {}
 
@@ -235,7 +239,8 @@ class Catalog:
         """A view with windows is known by their changelog, also if it is a stream or has no worker."""
         changelog = re.compile(rf"(?i)(.+)-({re.escape(name)})-windows-\d+-changelog")
         for found in filter(None, map(changelog.fullmatch, self.topic_names)):
-            owner, view = name_and_version(found[1])[0], found[2]
+            owner = name_and_version(found[1])[0]
+            view = found[2]
             if app is not None and app.lower() != owner.lower():
                 continue
             is_table = changelog_topic(found[1], view) in self.topic_names

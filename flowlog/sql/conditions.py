@@ -79,7 +79,8 @@ def _read_column(read: Node, position: int) -> tuple[Column, Node] | None:
     place = read["column_indexes"][position]
     if place["index"] >= len(read["names"]):  # the row's id
         return None
-    names, kind = [read["names"][place["index"]]], read["returned_types"][place["index"]]
+    names = [read["names"][place["index"]]]
+    kind = read["returned_types"][place["index"]]
     inner = place.get("child_indexes") if place.get("index_type") == "PUSHDOWN_EXTRACT" else None
     while inner:
         if len(inner) > 1 or kind["id"] != "STRUCT":
@@ -150,7 +151,8 @@ def _compared(comparison: str, constant: Node, kind: Node) -> list[Interval] | N
         return None
     if isinstance(value, dict):  # 128 bits
         value = (value["upper"] << 64) + value["lower"]
-    before, after = Edge(_CONSTANT_RANK, value), Edge(_CONSTANT_RANK, value, is_after=True)
+    before = Edge(_CONSTANT_RANK, value)
+    after = Edge(_CONSTANT_RANK, value, is_after=True)
     return {
         "COMPARE_EQUAL": [(before, after)],
         "COMPARE_NOTEQUAL": [(FIRST, before), (after, BEFORE_NULL)],
@@ -167,7 +169,8 @@ def _both(first: Sequence[Interval], second: Sequence[Interval]) -> list[Interva
 
 
 def _either(choices: Iterable[list[Interval] | None]) -> list[Interval] | None:
-    intervals, joined = [], list[Interval]()
+    intervals = []
+    joined = list[Interval]()
     for choice in choices:
         if choice is None:
             return None
@@ -183,7 +186,8 @@ def _either(choices: Iterable[list[Interval] | None]) -> list[Interval] | None:
 def limited_scans(operators: Iterable[Node]) -> Iterator[tuple[Node, FirstRows]]:
     """The scans that reach a LIMIT through nothing but projections and one ORDER BY."""
     for limit in (operator for operator in operators if operator["type"] == "LOGICAL_LIMIT"):
-        rows, offset = limit["limit_val"], limit["offset_val"]
+        rows = limit["limit_val"]
+        offset = limit["offset_val"]
         if rows["type"] != "CONSTANT_VALUE" or offset["type"] not in ("CONSTANT_VALUE", "UNSET"):
             continue
         first = FirstRows(rows["constant_integer"] + offset["constant_integer"])
@@ -193,10 +197,8 @@ def limited_scans(operators: Iterable[Node]) -> Iterator[tuple[Node, FirstRows]]
             if (column := _origin(order["expression"], below["children"][0])) is None:
                 continue
             directions = order["type"] == "DESCENDING", order["null_order"] == "NULLS FIRST"
-            first, below = (
-                FirstRows(first.row_count, column, *directions),
-                _below_projections(below),
-            )
+            first = FirstRows(first.row_count, column, *directions)
+            below = _below_projections(below)
         if below["type"] == "LOGICAL_GET":
             yield below, first
 

@@ -41,7 +41,8 @@ def follow(
         raise FlowlogError("only a SELECT can be followed", code="SQL_ERROR")
     shown: list[Any] | None = None
     while True:
-        started_s, was_shown = time.monotonic(), False
+        started_s = time.monotonic()
+        was_shown = False
         try:
             with query.run(cells) as result:
                 is_whole = not (query.needs.is_row_by_row and _reads_one_topic(query))

@@ -74,13 +74,12 @@ def _text_of(connection: Any, expression: Node) -> str:
 
 def _bare_names(tree: Node) -> set[str]:
     """The first parts of the names of columns, unless the statement defines them."""
-    used, defined = set(), set()
+    used = set()
+    defined = set()
     tables = {table.get("table_name", "").lower() for table in nodes(tree)}
     for node in nodes(tree):
-        alias, parts = (
-            node.get("alias", "").lower(),
-            [name.lower() for name in node.get("column_names", ())],
-        )
+        alias = node.get("alias", "").lower()
+        parts = [name.lower() for name in node.get("column_names", ())]
         if parts and (len(parts) == 1 or parts[0] not in tables):
             used.add(parts[0])
         if [alias] != parts:

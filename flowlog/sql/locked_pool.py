@@ -34,7 +34,8 @@ class LockedPool:
     """
 
     def __init__(self, size: int, memory_bytes: int) -> None:
-        self._size, self._memory_bytes = size, memory_bytes
+        self._size = size
+        self._memory_bytes = memory_bytes
         self._changed = threading.Condition()
         self._idle: list[_IdleChild] = []
         self._queue: deque[object] = deque()

@@ -52,7 +52,8 @@ def first_rows(
     rows: list[list[str | None]] = []
     with session.query(text) as query, query.run("text", rows_max=limits.rows + 1) as result:
         columns = list(zip(result.names, result.types, strict=True))
-        left_bytes, is_cut = limits.answer_bytes, False
+        left_bytes = limits.answer_bytes
+        is_cut = False
         for row in (row for batch in result.batches() for row in _rows(batch)):
             left_bytes -= len(msgspec.json.encode(row))
             if is_cut := len(rows) == limits.rows or left_bytes < 0:

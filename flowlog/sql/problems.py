@@ -80,22 +80,26 @@ class Problem:
         if (name := self.missing_column) is not None:
             known = [*columns, *self._fields.get("candidates", "").split(",")]
             close = get_close_matches(name, known, n=1)
-            first, more = f"there is no column {name!r}", []
+            first = f"there is no column {name!r}"
+            more = []
             hint = (
                 f"did you mean {as_typed(close[0])}?"
                 if close
                 else "; ".join(filter(None, ["text has 'single quotes'", hint]))
             )
         elif more and more[0].startswith("Did you mean"):
-            hint, more = "d" + more[0][1:], []
+            hint = "d" + more[0][1:]
+            more = []
         message = shortened(" ".join([first.rstrip("!"), *more]), 500)
         return FlowlogError(message + self._place(text), code="SQL_ERROR", hint=hint)
 
     def _place(self, text: str) -> str:
-        position, data = self.position_bytes, text.encode()
+        position = self.position_bytes
+        data = text.encode()
         if position is None or position >= len(data):
             return ""
-        before, after = data[:position], data[position:][:_EXCERPT_BYTES]
+        before = data[:position]
+        after = data[position:][:_EXCERPT_BYTES]
         line = before.count(b"\n") + 1
         return f" (line {line}, at: {' '.join(after.decode(errors='ignore').split())})"
 
@@ -114,14 +118,17 @@ def keyword_hint(connection: Any, text: str) -> str:
     reached = parsed_bytes(text)
     end = len(text.encode()[: int(min(reached, 2**31))].decode(errors="ignore"))
     tokens = [match for match in _TOKEN.finditer(text) if match.start() <= end][-_NEAR_TOKENS - 1 :]
-    best, hint = reached + len('""'), ""
+    best = reached + len('""')
+    hint = ""
     for before, token in pairwise(tokens):
-        word, last = token[0], before[0].lower()
+        word = token[0]
+        last = before[0].lower()
         starts_operand = last in keywords() or last == "by" or last in "(,=<>+-/|"
         if starts_operand and word.lower() in keywords() - _NEVER_NAMES:
             now = parsed_bytes(f'{text[: token.start()]}"{word}"{text[token.end() :]}')
             if now > best:
-                best, hint = now, f'{word} is a keyword; as a name it needs double quotes: "{word}"'
+                best = now
+                hint = f'{word} is a keyword; as a name it needs double quotes: "{word}"'
     return hint
 
 

@@ -42,7 +42,8 @@ def select_rows(
         if isinstance(source, AppTable):
             uses.setdefault(source, []).append(needs.scans.get((app.lower(), name.lower()), []))
     for table, by_name in uses.items():
-        scans, is_known = [use for of_name in by_name for use in of_name], all(by_name)
+        scans = [use for of_name in by_name for use in of_name]
+        is_known = all(by_name)
         read = {name for use in scans for name in use.columns}
         # The plan lacks a column whose type alone has decided something, as in `typeof`.
         columns = [
@@ -74,9 +75,11 @@ def _check_retention(table: AppTable, scan: Scan, *, compares_times: bool) -> No
 
 
 def _filter_of(table: AppTable, scan: Scan) -> RowFilter:
-    found, is_exact = RowFilter(), scan.conditions.is_exact
+    found = RowFilter()
+    is_exact = scan.conditions.is_exact
     for column, intervals in scan.conditions.intervals.items():
-        path, kind = _path_of(table, column), scan.conditions.types[column]
+        path = _path_of(table, column)
+        kind = scan.conditions.types[column]
         if path is None:
             is_exact = False
             continue
@@ -117,7 +120,8 @@ def _with_keys(found: RowFilter, intervals: Sequence[Interval], kind: Node) -> R
         return replace(found, keys=keys)
     if kind["id"] != "VARCHAR":
         return found
-    low, high = intervals[0][0].value, intervals[-1][1].value
+    low = intervals[0][0].value
+    high = intervals[-1][1].value
     to_key = None if high is None else high.encode() + b"\0"
     return replace(found, from_key=(low or "").encode(), to_key=to_key)
 

@@ -37,7 +37,8 @@ def conversions(names: list[str], types: list[Any], cells: Cells, *, has_months:
     """A select list. Unless `has_months`, such an interval in a typed result fails with `HAS_MONTHS`."""
     parts = []
     for number, (name, kind) in enumerate(zip(names, types, strict=True), 1):
-        value, words = f"#{number}", re.sub(r"""".*?"|'.*?'""", "", str(kind))
+        value = f"#{number}"
+        words = re.sub(r"""".*?"|'.*?'""", "", str(kind))
         if cells == "json":
             value = f"coalesce({json_text(value, kind)}, 'null')"
         elif cells == "flat" and _NESTED.fullmatch(str(kind)):

@@ -111,9 +111,11 @@ class Session:
         `actor` must have the right to each table, as workers are asked with the shared token.
         `known` and `database` are from earlier sessions of the same login.
         """
-        self._actor, self._known = actor, known or KnownTopics()
+        self._actor = actor
+        self._known = known or KnownTopics()
         self.cluster = cluster
-        self._decoding, self._is_locked = decoding, is_locked
+        self._decoding = decoding
+        self._is_locked = is_locked
         self._schemas = open_decoder(cluster, stack, decoding.registry)
         self._stopping = threading.Event()
         with _keeping_ctrl_c():
@@ -206,7 +208,8 @@ class Query:
     """A statement, which may be run several times. Each run reads its topics up to the same end offsets."""
 
     def __init__(self, session: Session, text: str, catalog: Catalog, watch: Watch) -> None:
-        self.catalog, self.watch = catalog, watch
+        self.catalog = catalog
+        self.watch = watch
         self.needs = Needs()
         """Of the last run."""
         self.rewrite: Callable[[], str] | None = None
@@ -214,7 +217,8 @@ class Query:
 
         Such a statement always reads the types that DESCRIBE shows, and never the stored ones.
         """
-        self._session, self._connection = session, session.connection
+        self._session = session
+        self._connection = session.connection
         self.text = _listing(catalog) if _SHOW_TABLES.fullmatch(text) else text
         self._type = self._connection.extract_statements(self.text)[0].type
         self._plans = True
@@ -244,7 +248,8 @@ class Query:
         while True:
             if self.rewrite and (text := self.rewrite()) != self.text:
                 lockdown.check_query(self._connection, text)
-                self.text, self._tree = text, syntax_tree(self._connection, text)
+                self._tree = syntax_tree(self._connection, text)
+                self.text = text
             if describes(self._tree):
                 self._look_beyond_samples()
             for topic in topics_to_search(self._tree, self.catalog.topics):
@@ -275,9 +280,11 @@ class Query:
     def _read_texts_as_stored(self) -> None:
         """Read dates and times as they are stored where the statement wants their stored text."""
         for source in self.catalog.sources.values():
-            kept, new = self._as_stored.setdefault(source, set()), set[str]()
+            kept = self._as_stored.setdefault(source, set())
+            new = set[str]()
             for path, kind in source.respelled().items():
-                column, name = str(path[0]), [*filter(None, path)][-1]
+                column = str(path[0])
+                name = [*filter(None, path)][-1]
                 tree = self._tree if self.is_select else query_tree(self._connection, self.text)
                 if (wanted := wanted_text(tree, name, kind)) == "stored":
                     new.add(column)
@@ -345,7 +352,8 @@ class Query:
             return Result()
         if self._type == duckdb.StatementType.EXPLAIN:
             relation = relation.project("unnest(string_split(trim(#2, chr(10)), chr(10))) as plan")
-        names, types = relation.columns, relation.types
+        names = relation.columns
+        types = relation.types
         if cells in ("flat", "json"):
             self._warn_once(blob_warnings(names, types))
         if rows_max is not None:
@@ -359,7 +367,8 @@ class Query:
         schema = reader.schema if callable(cells) else result_schema(reader.schema, types)
         if schema != reader.schema:
             reader = (batch.cast(schema) for batch in reader)
-        result, size_bytes = Result(names, list(map(str, types)), schema), 0
+        result = Result(names, list(map(str, types)), schema)
+        size_bytes = 0
         while (batch := self._next(reader)) is not None:
             result.held.append(batch)
             if (size_bytes := size_bytes + batch.nbytes) > HELD_BYTES:
@@ -473,7 +482,8 @@ class Query:
             failure.hint = failure.hint or _HINTS.get(failure.code, "")
         if not isinstance(failure, duckdb.Error | OSError):
             return failure
-        problem, hint = Problem(failure), quoting_hint(self.text)
+        problem = Problem(failure)
+        hint = quoting_hint(self.text)
         topics = self.catalog.topics
         if problem.may_be_about_types and not hint:
             hint = type_hint(self.catalog.sources, self.text)

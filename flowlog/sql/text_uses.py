@@ -57,14 +57,16 @@ def query_tree(connection: Any, text: str) -> Node:
 
 def wanted_text(tree: Node, name: str, kind: str) -> Literal["stored", "iso"] | None:
     """Which text of the field the statement wants. None if it makes no text of it."""
-    names, uses = {name.lower()}, set[Use]()
+    names = {name.lower()}
+    uses = set[Use]()
     count = 0
     while count < len(names):  # Each round may find further aliases.
         count = len(names)
         for node, parents in _with_parents(tree, ()):
             if _name_of(node) in names:
                 while parents and _operation(parents[-1]) in _PASSING:
-                    node, parents = parents[-1], parents[:-1]
+                    node = parents[-1]
+                    parents = parents[:-1]
                 if node.get("alias"):
                     names.add(node["alias"].lower())
                 uses.update(_uses(parents, kind))

@@ -32,7 +32,8 @@ class Views:
     def __init__(self, connection: Any, sources: Mapping[Place, Source]) -> None:
         self.failure: BaseException | None = None
         """The first error of a scan. DuckDB passes on only its text."""
-        self._connection, self._sources = connection, dict(sources)
+        self._connection = connection
+        self._sources = dict(sources)
         self._scans: list[tuple[Batches, threading.Lock]] = []
         self._reader: Any = None
         self._is_closed = False
@@ -72,7 +73,8 @@ class Views:
 
     def _create_view(self, place: Place, stream: str, types: list[Any], needs: Needs) -> None:
         source = self._sources[place]
-        schema, selection = source.schema, EVERYTHING
+        schema = source.schema
+        selection = EVERYTHING
         names = schema.names
         if scans := needs.scans.get((place[0].lower(), place[1].lower())):
             used = {name for use in scans for name in use.columns}
@@ -95,7 +97,8 @@ class Views:
         )
 
     def _start(self, scan: Callable[[], Batches]) -> Any:
-        batches, lock = scan(), threading.Lock()
+        batches = scan()
+        lock = threading.Lock()
         self._scans.append((batches, lock))
 
         def next_batch() -> Any:
@@ -157,7 +160,8 @@ class _Stream:
     """
 
     def __init__(self, schema: Any, start: Callable[[], Any]) -> None:
-        self._schema, self._start = schema, start
+        self._schema = schema
+        self._start = start
 
     def __arrow_c_schema__(self) -> Any:
         return self._schema.__arrow_c_schema__()

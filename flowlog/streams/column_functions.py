@@ -83,7 +83,8 @@ def _is_pure(function: Any) -> bool:
         return False
     if code.co_filename == PURE_SOURCE:
         return True
-    steps, known = list(dis.get_instructions(code)), vars(builtins) | function.__globals__
+    steps = list(dis.get_instructions(code))
+    known = vars(builtins) | function.__globals__
     try:
         used = [known[step.argval] for step in steps if step.opname == "LOAD_GLOBAL"]
         used += [cell.cell_contents for cell in function.__closure__ or ()]
@@ -103,7 +104,8 @@ def fields_read(function: Any, position: int = 0) -> set[str] | None:
     if not isinstance(function, FunctionType) or position >= function.__code__.co_argcount:
         return None
     code = function.__code__
-    argument, fields = code.co_varnames[position], set[str]()
+    argument = code.co_varnames[position]
+    fields = set[str]()
     if argument in code.co_cellvars or not _FIND_LOCALS.isdisjoint(code.co_names):
         return None
     for step, following in pairwise(dis.get_instructions(function)):

@@ -165,7 +165,8 @@ class JoinKeys:
 
     def __init__(self, join: str, left: str, right: str) -> None:
         """The arguments are names, for the warning."""
-        self._join, self._names = join, (left, right)
+        self._join = join
+        self._names = (left, right)
         self._is_done = False
         self._keys: tuple[set[bytes], set[bytes]] = set(), set()
         self._by_meaning: tuple[dict[str, bytes], dict[str, bytes]] = {}, {}
@@ -179,7 +180,8 @@ class JoinKeys:
         """Compare some keys of one side with those of the other."""
         if not self.wants(side):
             return
-        known, meanings = self._keys[side], []
+        known = self._keys[side]
+        meanings = []
         for key in keys:
             if key not in known and not key.startswith(NO_FOREIGN_KEY):
                 known.add(key := key[:KEY_BYTES_MAX])
@@ -195,7 +197,8 @@ class JoinKeys:
         left, right = self._by_meaning
         same = next((meaning for meaning in meanings if meaning in left and meaning in right), None)
         if same is not None:
-            keys, reason = (left[same], right[same]), "they are spelled differently"
+            keys = (left[same], right[same])
+            reason = "they are spelled differently"
             if _is_surely_one_key(*keys):
                 note_loss("keys")
         elif min(map(len, self._keys)) >= FEW and self._by_form[0].keys().isdisjoint(
@@ -205,10 +208,8 @@ class JoinKeys:
             (left_form, left_key), (right_form, right_key) = (
                 min(forms.items()) for forms in self._by_form
             )
-            keys, reason = (
-                (left_key, right_key),
-                f"one side has {left_form}, the other {right_form}",
-            )
+            keys = (left_key, right_key)
+            reason = f"one side has {left_form}, the other {right_form}"
         else:
             return False
         left_name, right_name = self._names
@@ -247,6 +248,7 @@ def read_key(key: bytes) -> tuple[str, str]:
     form = "plain text"
     if text[:1] in _FORMS:
         with suppress(ValueError, RecursionError):
+            # At once: a text that is not JSON keeps its form.
             form, text = _FORMS[text[0]], _content(json.loads(text)).strip()
     with suppress(ValueError):
         return form, UUID(text).hex

@@ -87,7 +87,8 @@ class GroupTerms:
 
     @classmethod
     def of(cls, topology: Topology) -> GroupTerms:
-        tables, topics = topology.table_topics(), topology.source_topics()
+        tables = topology.table_topics()
+        topics = topology.source_topics()
         from_start = {*tables, *topology.matched_counts()}
         of_views = [part.topics[0] for part in topology.sub_topologies if part.channels]
         together = topology.topic_sets()
@@ -263,7 +264,8 @@ class SignedRows(Sequence[OutRow]):
     """
 
     def __init__(self, unsigned: Sequence[OutRow], signature: bytes) -> None:
-        self.unsigned, self.signature = unsigned, signature
+        self.unsigned = unsigned
+        self.signature = signature
 
     def __len__(self) -> int:
         return len(self.unsigned)

@@ -210,4 +210,6 @@ class Windowed[K]:
     def __init__(self, key: K, start: int, end: int | None = None) -> None:
         """Twice as fast as the generated one, which has to get around `frozen`."""
         fields = self.__dict__
-        fields["key"], fields["start"], fields["end"] = key, start, end
+        fields["key"] = key
+        fields["start"] = start
+        fields["end"] = end

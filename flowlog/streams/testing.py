@@ -224,7 +224,8 @@ class TestDriver:
 
         From 64 records on, the steps get them in batches, and as columns where a worker would.
         """
-        self._waits, before = True, self._sent_count
+        self._waits = True
+        before = self._sent_count
         try:
             yield
         finally:
@@ -260,8 +261,10 @@ class TestDriver:
         Given a sink of `fl.io`, or its name, those that it would get. The sink itself does not run.
         """
         topic, sink = self._read_by(topic)
-        key_of, value_of = topic.key_serde_or_text.decode, topic.value_serde.decode
-        migrate, records = sink_decoder(sink.table if sink else None), []
+        key_of = topic.key_serde_or_text.decode
+        value_of = topic.value_serde.decode
+        migrate = sink_decoder(sink.table if sink else None)
+        records = []
         for raw in self._read_new(topic.name, sink.group if sink else topic.name):
             value: Any = raw.value
             try:
@@ -546,7 +549,8 @@ class TestDriver:
     def _continue_with(self, app: DeclaredApp, worker: LockstepWorker) -> None:
         self._detach()
         self._worker.crash()
-        self._app, self._worker = app, worker
+        self._app = app
+        self._worker = worker
         self._attach()
         self.restart()
 

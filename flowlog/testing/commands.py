@@ -36,11 +36,13 @@ class SimulatedCommand:
         self.outcome = Future[object]()
         """What the command has returned or raised; `Killed` if it has died."""
         self.change_count = 0
-        self._plan, self._dies_after = plan, dies_after
+        self._plan = plan
+        self._dies_after = dies_after
         self._machine = Machine(cluster.clock)
         self._machine.at = self._note_change
         self._admin = MemoryAdmin(cluster, self._machine)
-        self._own_turn, self._other_turn = threading.Semaphore(0), threading.Semaphore(0)
+        self._own_turn = threading.Semaphore(0)
+        self._other_turn = threading.Semaphore(0)
         threading.Thread(target=self._run, args=(run,), name="flowlog-command", daemon=True).start()
         plan(0, self._resume)
 
@@ -81,7 +83,9 @@ class _Waiting:
     """A proxy for an admin client that makes each request take simulated time. It is also its own clock."""
 
     def __init__(self, admin: Admin, sleep: Callable[[float], None]) -> None:
-        self.settings, self.clock, self._admin = admin.settings, self, admin
+        self.settings = admin.settings
+        self.clock = self
+        self._admin = admin
         self.now_ms = admin.clock.now_ms
         self.monotonic_s = admin.clock.monotonic_s
         self.sleep = sleep

@@ -179,7 +179,8 @@ class WorkerSimulation:
             self._end(slot)
         self.add_version(app)
         for old, new in zip(own, self._slots[-WORKERS_MAX:], strict=False):
-            was_running, new.disk = old.worker is not None, old.disk
+            was_running = old.worker is not None
+            new.disk = old.disk
             self._slots = [slot for slot in self._slots if slot is not old]
             if was_running:
                 self._end(old)
@@ -188,7 +189,8 @@ class WorkerSimulation:
 
     def close(self) -> None:
         """End all workers."""
-        self._fault_rate, self._next_fault = 0, None
+        self._fault_rate = 0
+        self._next_fault = None
         for command in self._commands:
             command.kill()
         for slot in self._slots:
@@ -281,7 +283,8 @@ class WorkerSimulation:
         slots = [slot for slot in self._slots if slot.worker and slot.worker.session in sessions]
         for slot in slots:
             assert slot.worker is not None
-            machine, slot.due_s = slot.worker.machine, inf
+            machine = slot.worker.machine
+            slot.due_s = inf
             machine.silent_since_s = min(machine.silent_since_s, self._clock.now_s)
             self._note(slot, "freezes")
         yield
@@ -315,7 +318,8 @@ class WorkerSimulation:
         if quiet_s is None:
             wait_ms = self._apps[-1].topology().time_rules.wait_ms
             quiet_s = QUIET_S + (0 if wait_ms is None else max(0, wait_ms / 1000 - WAIT_S))
-        end_s, left_s = self._clock.now_s + SETTLE_MAX_S, quiet_s
+        end_s = self._clock.now_s + SETTLE_MAX_S
+        left_s = quiet_s
         while left_s > 0:
             change_count = self.cluster.change_count
             self.run_for(0.25)
@@ -334,7 +338,8 @@ class WorkerSimulation:
 
         A worker that calls this sleeps meanwhile.
         """
-        clock, end_s = self._clock, self._clock.now_s + duration_s
+        clock = self._clock
+        end_s = self._clock.now_s + duration_s
         while True:
             awake = [slot for slot in self._slots if slot.worker and not slot.is_in_step]
             slot = min(awake, key=lambda candidate: candidate.due_s, default=None)
@@ -371,7 +376,9 @@ class WorkerSimulation:
             worker.machine.silent_since_s = inf
 
     def _within(self, slot: _Slot, action: Callable[[], None]) -> None:
-        before, self._current, slot.is_in_step = self._current, slot, True
+        before = self._current
+        self._current = slot
+        slot.is_in_step = True
         slot.busy_since_s = self._clock.now_s
         self.on_switch(slot.worker)
         try:
@@ -395,7 +402,8 @@ class WorkerSimulation:
             elif self.exits is not None:
                 self.exits.append(error)
         finally:
-            self._current, slot.is_in_step = before, False
+            self._current = before
+            slot.is_in_step = False
             self.on_switch(before.worker if before else None)
         if slot.worker is not None and slot.worker.machine.is_dead:
             slot.worker = None
@@ -464,7 +472,8 @@ class WorkerSimulation:
             self._maybe_replace(slot)
 
     def _freeze(self, slot: _Slot, worker: MemoryWorker) -> None:
-        machine, loses_work = worker.machine, self._faults.loses_work
+        machine = worker.machine
+        loses_work = self._faults.loses_work
         if loses_work or machine.silent_since_s == inf:
             freeze_s = self.random.choice(FREEZES_S if loses_work else FREEZES_S[:-1])
             self._note(slot, "freezes", f"for {freeze_s} s")
@@ -477,7 +486,8 @@ class WorkerSimulation:
         if self.dies_at(point):
             fault = "dies"
         elif self._next_fault is not None and self._next_fault[0] == point:
-            fault, self._next_fault = self._next_fault[1], None
+            fault = self._next_fault[1]
+            self._next_fault = None
         elif self._fault_rate and self._chance(self._fault_rate / (4 if point == "sent" else 1)):
             self._fault_rate *= 0.7
         else:
@@ -518,12 +528,14 @@ class WorkerSimulation:
         )
         worker.machine.at = lambda point: self._at(slot, worker, point)
         if self._faults.slows_workers:
-            slot.step_s, call_s = self.random.choice(STEPS_S), self.random.choice(CALLS_S)
+            slot.step_s = self.random.choice(STEPS_S)
+            call_s = self.random.choice(CALLS_S)
             worker.machine.call_s = lambda: call_s * self.random.random() ** 2
             worker.machine.fetch_limit = lambda most: min(
                 most, self.random.randint(1, self._fetch_limit)
             )
-        slot.worker, slot.due_s = worker, self._clock.now_s + self.random.uniform(0, 0.2)
+        slot.due_s = self._clock.now_s + self.random.uniform(0, 0.2)
+        slot.worker = worker
 
     def _end(self, slot: _Slot) -> None:
         if slot.worker is not None:

@@ -71,7 +71,8 @@ def add_view(
             hint=f"give the view another name. {RUN_CELLS_AGAIN}",
         )
     policy = None if on_error is None else policies.checked(on_error)
-    by_name, known_topics = _by_name(functions), set(app._topics)
+    by_name = _by_name(functions)
+    known_topics = set(app._topics)
     has_grace = timing.grace is not None
 
     def add_steps(find: Find, *, may_sort: bool = True) -> tuple[Node, list[Node]]:
@@ -243,7 +244,9 @@ def _naming(view: str) -> Iterator[None]:
 @contextmanager
 def _new_steps(app: AppCore) -> Iterator[Callable[[], list[Node]]]:
     """Gives a function that lists the steps added so far. An exception takes them out again."""
-    roots, rekeyed, before = dict(app._roots), dict(app._rekeyed_tables), set(steps_of(app))
+    roots = dict(app._roots)
+    rekeyed = dict(app._rekeyed_tables)
+    before = set(steps_of(app))
 
     def added() -> list[Node]:
         states = (child for step in before if step.events for child in step.children)
@@ -255,7 +258,8 @@ def _new_steps(app: AppCore) -> Iterator[Callable[[], list[Node]]]:
     except BaseException:
         for step in before:
             step.children[:] = [child for child in step.children if child in before]
-        app._roots, app._rekeyed_tables = roots, rekeyed
+        app._roots = roots
+        app._rekeyed_tables = rekeyed
         raise
     finally:
         app._changed()

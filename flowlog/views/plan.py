@@ -374,7 +374,8 @@ class Join(Plan):
 
     @cached_property
     def most_rows(self) -> float:
-        left, right = self.left.most_rows, self.right.most_rows
+        left = self.left.most_rows
+        right = self.right.most_rows
         if not self.has_pairs:
             return left
         return max(left * right, left + right) if self.how == "outer" else left * right
@@ -382,7 +383,8 @@ class Join(Plan):
     def _matches_one_row(self, side: int) -> bool:
         if self.equal == ONE_KEY:
             return self.inputs[side].most_rows == 1
-        key, values = self.inputs[side].key, (_compared(pair[side]) for pair in self.equal)
+        key = self.inputs[side].key
+        values = (_compared(pair[side]) for pair in self.equal)
         return key is not None and {
             ref(value) for value in values if isinstance(value, Column)
         } >= {*key}

@@ -82,10 +82,14 @@ def _of_operator(name: str, left: Sum, right: Sum) -> Sum | None:
 
 def _bucket(call: Call) -> Sum | None:
     if call.name == "date_trunc":
-        unit, moment, origins = value_of(call.args[0]), call.args[1], []
+        unit = value_of(call.args[0])
+        moment = call.args[1]
+        origins = []
         width = times.MONTHS.get(unit) or times.LENGTHS[unit]
     else:
-        width, moment, origins = value_of(call.args[0]), call.args[1], list(call.args[2:])
+        width = value_of(call.args[0])
+        moment = call.args[1]
+        origins = list(call.args[2:])
     origin_ms = constant_ms(origins[0]) if origins else _MONDAY_MS
     if (value := only_value(sum_of(moment))) is None or origin_ms is None:
         return None

@@ -77,7 +77,8 @@ def open_request(
         # Anyone can advertise a host with a certificate of a public authority.
         is_trusted = is_private if is_named else tls is not None and bool(access.ca)
         if own_login := _login_for(access, address, is_trusted=is_trusted):
-            authorization, withheld = own_login() if is_trusted else "", ""
+            authorization = own_login() if is_trusted else ""
+            withheld = ""
         else:
             token, withheld = _token_for(access, address, is_private=is_private)
             authorization = token and f"Bearer {token}"
@@ -147,10 +148,12 @@ def _has_readable_token(access: HttpSettings) -> bool:
 
 
 def _denied(address: str, response: HttpResponse) -> AccessError:
-    message, hint = f"{address} refuses the request", ""
+    message = f"{address} refuses the request"
+    hint = ""
     with suppress(ValueError, KeyError, TypeError):
         fields = json.loads(response.read(65536))
-        message, hint = str(fields["error"]), str(fields.get("hint", ""))
+        message = str(fields["error"])
+        hint = str(fields.get("hint", ""))
     return AccessError(message, code="NOT_ALLOWED", hint=hint)
 
 

@@ -131,7 +131,8 @@ class Login:
         """
         if not secret.text:
             raise ClientError("", code=AUTH_FAILED)
-        host, logins = _host_of(request), self._logins()
+        host = _host_of(request)
+        logins = self._logins()
         is_personal = self._access.has_personal_logins and secret.is_well_formed
         if is_personal and logins is not None and _is_private(request):
             return await self._check_personal(request, secret, logins)
@@ -152,7 +153,8 @@ class Login:
 
         The cluster may answer late or never. Beyond the limit, only the cluster is asked.
         """
-        host, digest = _host_of(request), _digest(secret.text)
+        host = _host_of(request)
+        digest = _digest(secret.text)
         logins.refuse_guessing(host)
         if not (wait_s := self._unconfirmed.wait_s(host, self._clock())):
             if self._is_token(request, secret.text):
@@ -224,7 +226,9 @@ class Login:
         return response
 
     def _new_session(self, secret: PersonalSecret, *, is_token: bool) -> str:
-        cookie, now_s, sessions = secrets.token_urlsafe(), self._clock(), self._sessions
+        cookie = secrets.token_urlsafe()
+        now_s = self._clock()
+        sessions = self._sessions
         sessions[_digest(cookie)] = now_s + SESSION_S, secret, is_token
         while sessions[oldest := next(iter(sessions))][0] <= now_s or len(sessions) > SESSIONS_MAX:
             del sessions[oldest]
@@ -239,7 +243,8 @@ class Login:
     def _refusal(self, request: Request, target: str, error: ClientError) -> Response:
         status, wait_s = {AUTH_FAILED: (401, 0), NOT_ALLOWED: (403, 0)}.get(error.code, (503, 1))
         if isinstance(error, TooManyTriesError):
-            status, wait_s = 429, error.wait_s
+            status = 429
+            wait_s = error.wait_s
         takes_passwords = self._access.has_personal_logins and _is_private(request)
         return ask_for_login(
             request,
@@ -255,7 +260,8 @@ class _KnownTokens:
     """The access tokens that one setting in `[http]` names. Their file is read again once a second."""
 
     def __init__(self, read: Callable[[], list[str]], clock: Callable[[], float]) -> None:
-        self._read, self._clock = read, clock
+        self._read = read
+        self._clock = clock
         self._digests = list(map(_digest, read()))
         self._read_s = clock()
         self._problem = ""
@@ -264,7 +270,8 @@ class _KnownTokens:
         if (now_s := self._clock()) - self._read_s >= RELOAD_S:
             self._read_s = now_s
             try:
-                self._digests, self._problem = list(map(_digest, self._read())), ""
+                self._digests = list(map(_digest, self._read()))
+                self._problem = ""
             except ConfigError as error:
                 if str(error) != self._problem:
                     log.error("the previous token stays in use: %s", error)

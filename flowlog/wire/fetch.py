@@ -428,11 +428,14 @@ class _Body:
     def put_records(self, records: Records, *, is_flexible: bool) -> None:
         buffers: Sequence[Sized]
         if records is None:
-            size_bytes, buffers = -1, ()
+            size_bytes = -1
+            buffers = ()
         elif isinstance(records, Buffer):
-            size_bytes, buffers = len(records), (records,)
+            size_bytes = len(records)
+            buffers = (records,)
         else:
-            size_bytes, buffers = sum(map(len, records)), records
+            size_bytes = sum(map(len, records))
+            buffers = records
         if is_flexible:
             put_uvarint(self.out, size_bytes + 1)
         else:

@@ -67,7 +67,9 @@ class FrameReader:
                 return None
             whole = bytearray(pending_bytes + missing_bytes)
             memoryview(whole)[:pending_bytes] = memoryview(self._input)[self._position :]
-            self._input, self._position, self.room_bytes = whole, 0, missing_bytes
+            self._input = whole
+            self._position = 0
+            self.room_bytes = missing_bytes
         return memoryview(self._input)[-self.room_bytes :]
 
     def fill(self, size_bytes: int) -> Iterable[memoryview]:
@@ -75,7 +77,8 @@ class FrameReader:
         self.room_bytes -= size_bytes
         if self.room_bytes:
             return ()
-        whole, self._input = memoryview(self._input), b""
+        whole = memoryview(self._input)
+        self._input = b""
         return (whole[SIZE_BYTES:],)
 
     def split(self, data: Buffer) -> Iterable[memoryview]:
@@ -83,7 +86,8 @@ class FrameReader:
         if self._position == len(self._input) and len(data) >= SIZE_BYTES:
             (frame_bytes,) = _size.unpack_from(data)
             if len(data) - SIZE_BYTES == frame_bytes <= self.max_frame_bytes:
-                self._input, self._position = b"", 0
+                self._input = b""
+                self._position = 0
                 return (memoryview(data)[SIZE_BYTES:],)
         self.feed(data)
         return iter(self.next_frame, None)
@@ -94,14 +98,18 @@ class FrameReader:
         Only `next_frame` enforces the size limit: call it until it returns `None` before feeding.
         """
         if self._position == len(self._input):
-            self._input, self._position, self._may_grow = data, 0, False
+            self._input = data
+            self._position = 0
+            self._may_grow = False
         elif self._may_grow:
             self._input += data  # type: ignore[operator]
         else:
             # The old buffer has exported views and cannot grow, so move the rest to a new one.
             rest = bytearray(memoryview(self._input)[self._position :])
             rest += data
-            self._input, self._position, self._may_grow = rest, 0, True
+            self._input = rest
+            self._position = 0
+            self._may_grow = True
 
     def next_frame(self) -> memoryview | None:
         """The next whole frame without its size, or `None` until more is fed.
@@ -120,7 +128,8 @@ class FrameReader:
         stop = start + frame_bytes
         if stop > len(self._input):
             return None
-        self._position, self._may_grow = stop, False
+        self._position = stop
+        self._may_grow = False
         return memoryview(self._input)[start:stop]
 
 
@@ -193,8 +202,10 @@ class HeaderReader:
                 return tuple.__new__(RequestHeader, fields), self._body_start
         header, body_start = read_request_header(frame)
         if body_start <= _KEPT_HEADER_BYTES:
-            self._api, self._client_id = header[:2], header.client_id
-            self._rest, self._body_start = bytes(frame[_REST_POSITION:body_start]), body_start
+            self._api = header[:2]
+            self._client_id = header.client_id
+            self._rest = bytes(frame[_REST_POSITION:body_start])
+            self._body_start = body_start
         return header, body_start
 
 

@@ -205,7 +205,8 @@ def read_tags(
         stop = _stop(position, length, end)
         if tag in known:
             found[tag] = (position, stop)
-        last_tag, position = tag, stop
+        last_tag = tag
+        position = stop
     return found, position
 
 

@@ -145,7 +145,8 @@ def _read_flexible(body: memoryview, version: int, elements_max: int) -> Produce
         if version < _FIRST_TOPIC_ID_VERSION:
             name, position = read_compact_string(body, position, end)
         else:
-            topic_id, position = uuid_of(bytes(body[position : position + 16])), position + 16
+            topic_id = uuid_of(bytes(body[position : position + 16]))
+            position += 16
         partition_count, position = read_compact_count(body, position)
         claim(partition_count, _LEAST_COMPACT_PARTITION_BYTES, end - position, budget)
         partitions, position = _read_compact_partitions(body, position, end, partition_count)

@@ -104,7 +104,8 @@ def message_schema(name: str, version: int, direction: Direction) -> StructSchem
 
 
 def _one_version_earlier(struct: StructSchema, difference: Difference) -> StructSchema:
-    fields, old = [], difference.has
+    fields = []
+    old = difference.has
     for field in struct.fields:
         if field.name not in difference.lacks:
             inner = field.struct and _one_version_earlier(field.struct, difference)

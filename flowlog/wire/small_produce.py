@@ -46,8 +46,11 @@ class ProduceTemplate:
 
     def __init__(self, version: int, client_id_and_tags: bytes, request: ProduceRequest) -> None:
         topic = request.topics[0]
-        self.version, self.acks, self.timeout_ms = version, request.acks, request.timeout_ms
-        self.topic, self.topic_id = topic.name, topic.topic_id
+        self.version = version
+        self.acks = request.acks
+        self.timeout_ms = request.timeout_ms
+        self.topic = topic.name
+        self.topic_id = topic.topic_id
         self.is_flexible = is_flexible(PRODUCE, version)
         result = ProduceTopicResult(topic.name, topic.topic_id, [ProducePartitionResult(-1)])
         body = bytes(write_produce_response(version, [result]))
@@ -60,7 +63,8 @@ class ProduceTemplate:
         self.before_partition = client_id_and_tags + body_start
         self.partition_position = _START.size + len(self.before_partition)
         header = response_start(PRODUCE, version, 0, len(body))
-        self._size, self._before_row = header[:SIZE_BYTES], header[8:] + one_topic
+        self._size = header[:SIZE_BYTES]
+        self._before_row = header[8:] + one_topic
         self._pack = Struct(f">4si{len(self._before_row)}sihqqq{len(self._after_row)}s").pack
 
     def response(
@@ -114,11 +118,13 @@ class SmallProduceReader:
                 or not data.startswith(template.before_partition, _START.size)
             ) and (template := self._maybe_replace_template(data)) is None:
                 return None
-            position, end = template.partition_position, len(data)
+            position = template.partition_position
+            end = len(data)
             if template.is_flexible:
                 (index,) = _int32(data, position)
                 length, position = read_uvarint(data, position + 4)
-                length, end = length - 1, end - len(_NO_TAGS)
+                length -= 1
+                end -= len(_NO_TAGS)
                 if not data.endswith(_NO_TAGS):
                     return None
             else:

@@ -122,7 +122,8 @@ def check_by_reading(store: ObjectStore, path: str, *, size_bytes: int, crc: int
     found_bytes = found_crc = 0
     try:
         for chunk in store.read(path):
-            found_bytes, found_crc = found_bytes + len(chunk), crc32c(chunk, found_crc)
+            found_bytes += len(chunk)
+            found_crc = crc32c(chunk, found_crc)
     except FileNotFoundError:
         raise ObjectStoreError(f"{store.name}/{path} is missing after it was written") from None
     if (found_bytes, found_crc) != (size_bytes, crc):

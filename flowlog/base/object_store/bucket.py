@@ -84,7 +84,8 @@ class BucketStore:
         self, bucket: str, prefix: str, settings: Mapping[str, str], *, fails_fast: bool
     ) -> None:
         self.name = f"s3://{bucket}/{prefix}".rstrip("/")
-        self._bucket, self._prefix = bucket, prefix
+        self._bucket = bucket
+        self._prefix = prefix
         self._owner = uuid4().hex.encode()
         self._renewing = threading.Lock()
         timeout_s, attempts = (FAST_READ_TIMEOUT_S, 2) if fails_fast else (READ_TIMEOUT_S, 5)
@@ -121,7 +122,8 @@ class BucketStore:
             is_due = self._needs_credentials and monotonic() >= self._connected_s + RECONNECT_S
             if self._clients is None or is_due:
                 self._connected_s = monotonic()
-                self._clients, self._needs_credentials = self._new_clients(), False
+                self._clients = self._new_clients()
+                self._needs_credentials = False
             return self._clients
 
     def _new_clients(self) -> _Clients:
@@ -183,7 +185,8 @@ class BucketStore:
 
     def put_verified(self, path: str, pread: ReadAt, *, size_bytes: int, crc: int) -> None:
         """One request takes up to 5 GB. Unlike an upload in parts, it leaves nothing if it fails."""
-        checksum, body = b64encode(crc.to_bytes(4)).decode(), _StreamedBody(pread, size_bytes)
+        checksum = b64encode(crc.to_bytes(4)).decode()
+        body = _StreamedBody(pread, size_bytes)
         try:
             with self._request():
                 response = self._uploader.put_object(
@@ -241,7 +244,8 @@ class BucketStore:
             raise StoreBusyError(f"{self.name} got its {path} from another writer")
 
     def read(self, path: str) -> Iterator[bytes]:
-        position, attempts = 0, 0
+        position = 0
+        attempts = 0
         while True:
             with self._request(unless=("NoSuchKey",)):
                 rest = {"Range": f"bytes={position}-"} if position else {}
@@ -374,7 +378,8 @@ class BucketStore:
         except ObjectStoreError:
             raise
         except ClientError as error:
-            code, operation = error.response.get("Error", {}).get("Code", ""), error.operation_name
+            code = error.response.get("Error", {}).get("Code", "")
+            operation = error.operation_name
             if operation not in _S3_OPERATIONS:  # It was sent to STS or SSO.
                 self._needs_credentials = True
                 raise ObjectStoreError(
@@ -420,7 +425,9 @@ class _StreamedBody(io.RawIOBase):
     """A request's body, which boto3 can rewind to repeat the request."""
 
     def __init__(self, pread: ReadAt, size_bytes: int) -> None:
-        self._pread, self._size_bytes, self._position = pread, size_bytes, 0
+        self._pread = pread
+        self._size_bytes = size_bytes
+        self._position = 0
         self.error: Exception | None = None
         """What `pread` raised; boto3 reports it as a fault of the connection."""
 
@@ -453,7 +460,9 @@ class _ObjectUpload:
     """
 
     def __init__(self, bucket: BucketStore, path: str) -> None:
-        self._bucket, self._path, self._content = bucket, path, io.BytesIO()
+        self._bucket = bucket
+        self._path = path
+        self._content = io.BytesIO()
 
     def write(self, chunk: bytes | bytearray | memoryview) -> None:
         self._content.write(chunk)

@@ -38,7 +38,8 @@ class FolderStore:
     def __init__(self, path: str, *, is_private: bool, scratch: str) -> None:
         self._root = Path(path).expanduser().absolute()
         self.name = str(self._root)
-        self._is_private, self._scratch = is_private, scratch
+        self._is_private = is_private
+        self._scratch = scratch
         self._is_swept = False
 
     def upload(self, path: str) -> _FileUpload:
@@ -204,7 +205,8 @@ class _FileUpload:
     """A new file in the folder, to which each chunk is written directly (an `Upload`)."""
 
     def __init__(self, path: Path, file: BinaryIO) -> None:
-        self.path, self._file = path, file
+        self.path = path
+        self._file = file
 
     def write(self, chunk: bytes | bytearray | memoryview) -> None:
         with _named(self.path):
@@ -264,5 +266,6 @@ def _named(path: Path, passes: type[OSError] | tuple[()] = ()) -> Iterator[None]
     except (FileExistsError, NotADirectoryError) as error:
         raise ObjectStoreError(f"a part of {path} is not a folder", is_lasting=True) from error
     except OSError as error:
-        problem, hint = f"{path}: {error.strerror or error}", FILE_HINTS.get(error.errno, "")
+        problem = f"{path}: {error.strerror or error}"
+        hint = FILE_HINTS.get(error.errno, "")
         raise ObjectStoreError(problem, hint=hint, is_lasting=bool(hint)) from error

@@ -74,7 +74,8 @@ class ConfigAdmin:
         broker = self._view.broker_layers()
         changed = {**broker.every}, {**broker.own}
         if changed != self._defaults_key:
-            self._defaults, self._defaults_key = topic_values({}, broker), changed
+            self._defaults = topic_values({}, broker)
+            self._defaults_key = changed
         return self._defaults
 
     def group_values(self, group: str) -> dict[str, ConfigValue]:

@@ -69,8 +69,10 @@ from .membership import Membership
 from .principals import encode_host, encode_principal
 from .voter_changes import VoterChanges
 
-ALLOCATE_IDS, ALLOCATE_IDS_VERSION = 67, 0
-ENVELOPE, ENVELOPE_VERSION = 58, 0
+ALLOCATE_IDS = 67
+ALLOCATE_IDS_VERSION = 0
+ENVELOPE = 58
+ENVELOPE_VERSION = 0
 POLL_INTERVAL_S: Final = 0.1
 STORAGE_CHECK_S: Final = 0.5
 PROBE_S: Final = 0.2
@@ -181,7 +183,8 @@ class Cluster:
     async def wait_serving(self) -> None:
         """Wait until this broker is unfenced, also in the local metadata that clients see."""
         await self.membership.wait_unfenced()
-        brokers, node_id = self.controller.image.brokers, self.quorum.node_id
+        brokers = self.controller.image.brokers
+        node_id = self.quorum.node_id
         while node_id not in brokers or brokers[node_id].is_fenced:
             await self.quorum.wait_changed(1)
         self._has_served = True
@@ -263,12 +266,14 @@ class Cluster:
 
     async def _monitor_brokers(self) -> None:
         """Fence brokers that miss heartbeats, elect and rebalance leaders, and finish moves."""
-        settled_offset, balanced_s = -1, time.monotonic()
+        settled_offset = -1
+        balanced_s = time.monotonic()
         while True:
             await anyio.sleep(POLL_INTERVAL_S)
             if not self.quorum.is_active:
                 continue
-            image, now_ms = self.controller.image, self._clock.monotonic_ms()
+            image = self.controller.image
+            now_ms = self._clock.monotonic_ms()
             try:
                 is_new = self._led_epoch != self.quorum.leader_epoch
                 if is_new:

@@ -18,7 +18,8 @@ from flowlog.wire import messages
 from .cluster import Cluster
 from .joining import for_voters
 
-CREATE_TOPICS, VERSION = 19, 7
+CREATE_TOPICS = 19
+VERSION = 7
 TIMEOUT_MS: Final = 30_000
 SEEN_S: Final = 5.0
 

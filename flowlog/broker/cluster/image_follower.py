@@ -39,7 +39,8 @@ class ImageFollower:
 
     async def load(self, snapshot: Snapshot) -> None:
         """Load a snapshot. It has no per-record offsets, so all records get its last offset."""
-        image, applied = self._controller.image, list[MetadataRecord]()
+        image = self._controller.image
+        applied = list[MetadataRecord]()
         later = snapshot.image()
         vanished = (
             image.topics_by_id.keys() - later.topics_by_id.keys() - later.removed_topics.keys()

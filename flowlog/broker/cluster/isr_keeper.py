@@ -29,7 +29,8 @@ from flowlog.wire import messages
 
 from .active_controller import ActiveController
 
-ALTER_PARTITION, VERSION = 56, 3
+ALTER_PARTITION = 56
+VERSION = 3
 CHECK_S: Final = 0.1
 HEALTH_CHECK_MS: Final = 500
 HANDOVER_PAUSE_MS: Final = 30_000
@@ -107,8 +108,10 @@ class IsrKeeper:
         proposals: Proposals = {}
         stalled = self._group_commit.stalled()
         for partition in self._partitions:
-            log, key = partition.log, (partition.topic_id, partition.index)
-            was_full, log.was_full = log.was_full, False
+            log = partition.log
+            key = (partition.topic_id, partition.index)
+            was_full = log.was_full
+            log.was_full = False
             if partition.replicas is None or key in self._paused_until_ms:
                 continue
             if was_full:

@@ -31,7 +31,11 @@ from flowlog.wire import messages
 
 JOIN: Final = "controller.quorum.bootstrap.servers"
 CLUSTER_ID: Final = "cluster.id"
-FETCH, API_VERSIONS, DESCRIBE_CLUSTER, DESCRIBE_QUORUM, ADD_RAFT_VOTER = 1, 18, 60, 55, 80
+FETCH = 1
+API_VERSIONS = 18
+DESCRIBE_CLUSTER = 60
+DESCRIBE_QUORUM = 55
+ADD_RAFT_VOTER = 80
 REPLICATED: Final[Mapping[str, str]] = {
     "default.replication.factor": "3",
     "min.insync.replicas": "2",
@@ -44,7 +48,8 @@ REPLICATED: Final[Mapping[str, str]] = {
 """Defaults for a cluster of three or more voters: losing one node loses no record."""
 SHARED: Final = ("durability", "log.cleanup.policy", "log.retention.ms")
 """Settings that must be the same on all brokers, since each applies them to its own replicas."""
-DESCRIBE_CONFIGS, STATIC_SOURCE = 32, 4
+DESCRIBE_CONFIGS = 32
+STATIC_SOURCE = 4
 CONTROLLER_ENDPOINTS: Final = 2
 ANSWER_S: Final = 5.0
 RETRY_S: Final = 0.5
@@ -189,7 +194,8 @@ async def _query_node(
 
 async def _ask_to_form_cluster(peer: Peer, config: BrokerConfig, found: Mapping[str, str]) -> None:
     """Tell a standalone broker that another one joins, by fetching its metadata log."""
-    node_id, m = config.integer("node.id"), messages.fetch.request
+    node_id = config.integer("node.id")
+    m = messages.fetch.request
     if node_id in BrokerConfig(found).voters:
         raise ConfigError(
             f"the broker at {peer.address} has node id {node_id}, too",
@@ -224,7 +230,8 @@ async def _check_shared_settings(peers: Peers, address: Address, config: BrokerC
     others = [listed for listed in cluster.brokers if listed.broker_id != config.integer("node.id")]
     if not others:
         return
-    broker, m = others[0], messages.describe_configs.request
+    broker = others[0]
+    m = messages.describe_configs.request
     resource = m.DescribeConfigsResource(
         resource_type=ResourceType.BROKER,
         resource_name=str(broker.broker_id),

@@ -29,8 +29,10 @@ from flowlog.broker.controller.records import PartitionChangeRecord
 from flowlog.broker.peers import ANY_REPLICA, PLAIN_DIALER, Address, Dialer, Peer, PeerError, Peers
 from flowlog.wire import messages
 
-OFFSET_FOR_LEADER_EPOCH, VERSION = 23, 4
-FETCH, FETCH_VERSION = 1, 13
+OFFSET_FOR_LEADER_EPOCH = 23
+VERSION = 4
+FETCH = 1
+FETCH_VERSION = 13
 BEYOND_ANY_END: Final = 2**62
 TIMEOUT_S: Final = 2.0
 
@@ -67,6 +69,7 @@ class LeaderSearch:
         """Elect the replicas with the longest logs, if known. Raises KafkaError or StorageError."""
         image = self._controller.image
         if self._seen_offset != image.offset:
+            # At once: an image whose search fails must not count as seen.
             self._seen_offset, self._ready = image.offset, self._find_ready(image)
         if self._ready:
             ends = await self._query_all(image, self._ready)
@@ -160,7 +163,8 @@ class LeaderSearch:
                 for name, rows in topics.items()
             ),
         )
-        ids, peer = {topic.name: topic.topic_id for topic, _ in own}, self._peers.at(address)
+        ids = {topic.name: topic.topic_id for topic, _ in own}
+        peer = self._peers.at(address)
         try:
             response = await peer.call(
                 OFFSET_FOR_LEADER_EPOCH, VERSION, request, timeout_s=TIMEOUT_S
@@ -196,7 +200,8 @@ async def ends_by_fetch(peer: Peer, epochs: dict[Key, int]) -> dict[Key, tuple[i
         response = await peer.call(
             FETCH, FETCH_VERSION, _fetch_request(epochs), timeout_s=TIMEOUT_S
         )
-        queried, epochs = epochs, {}
+        queried = epochs
+        epochs = {}
         for topic in response.responses:
             for row in topic.partitions:
                 key = topic.topic_id, row.partition_index

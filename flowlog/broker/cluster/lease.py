@@ -69,5 +69,7 @@ class Lease:
         self._was_cut_off = self.is_cut_off
         self._checked_ms = now_ms = self._clock.monotonic_ms()
         if now_ms < self._offered_ms and metadata_as_of_ms > self._answered_ms:
-            self._until_ms, self._was_cut_off = self._offered_ms, False
-            self._offered_ms, self._answered_ms = -inf, inf
+            self._until_ms = self._offered_ms
+            self._was_cut_off = False
+            self._offered_ms = -inf
+            self._answered_ms = inf

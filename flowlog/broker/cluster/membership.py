@@ -25,8 +25,10 @@ from flowlog.wire.links import BrokerLinks
 
 from .active_controller import ActiveController
 
-REGISTRATION, REGISTRATION_VERSION = 62, 4
-HEARTBEAT, HEARTBEAT_VERSION = 63, 2
+REGISTRATION = 62
+REGISTRATION_VERSION = 4
+HEARTBEAT = 63
+HEARTBEAT_VERSION = 2
 HEARTBEAT_S: Final = 1.0
 CATCH_UP_S: Final = 0.02
 RETRY_S: Final = 0.2
@@ -152,7 +154,8 @@ class Membership:
 
     async def _heartbeat(self) -> bool:
         """Send one heartbeat; return whether this broker may shut down."""
-        m, links = messages.broker_heartbeat, self._links()
+        m = messages.broker_heartbeat
+        links = self._links()
         request = m.BrokerHeartbeatRequest(
             broker_id=self._node_id,
             broker_epoch=self.epoch,
@@ -170,7 +173,9 @@ class Membership:
         )
         error = ErrorCode(response.error_code)
         if error is ErrorCode.stale_broker_epoch:
-            self._previous_epoch, self.epoch, self.is_fenced = -1, -1, True
+            self._previous_epoch = -1
+            self.epoch = -1
+            self.is_fenced = True
             self.incarnation_id = uuid4()
         if error is not ErrorCode.none:
             raise KafkaError(error)
@@ -178,7 +183,8 @@ class Membership:
         self._is_caught_up = response.is_caught_up
         if self.is_fenced != response.is_fenced:
             self.is_fenced = response.is_fenced
-            changed, self._changed = self._changed, anyio.Event()
+            changed = self._changed
+            self._changed = anyio.Event()
             changed.set()
         may_stop: bool = response.should_shut_down
         return may_stop

@@ -94,7 +94,8 @@ class ClusterShareStates:
     async def _request[R](
         self, key: SharePartitionKey, operation: Callable[[SharePersister], Awaitable[R]]
     ) -> R:
-        until_s, pause_s = anyio.current_time() + GIVE_UP_S, BACKOFF_S.first
+        until_s = anyio.current_time() + GIVE_UP_S
+        pause_s = BACKOFF_S.first
         turn = self._turns.setdefault(key, anyio.Lock())
         async with turn:
             while True:

@@ -24,8 +24,10 @@ if TYPE_CHECKING:
     from flowlog.broker.cluster.cluster import Cluster
 
 
-WRITE_MARKERS, WRITE_MARKERS_VERSION = 27, 2
-ADD_PARTITIONS, ADD_PARTITIONS_VERSION = 24, 5
+WRITE_MARKERS = 27
+WRITE_MARKERS_VERSION = 2
+ADD_PARTITIONS = 24
+ADD_PARTITIONS_VERSION = 5
 TIMEOUT_S: Final = 10.0
 FOR_PRODUCERS: Final = {
     ErrorCode.producer_fenced: ErrorCode.invalid_producer_epoch,
@@ -48,7 +50,8 @@ class ClusterMarkers:
         self, marker: Marker, partitions: Collection[TopicPartition]
     ) -> Outcomes | Awaitable[Outcomes]:
         """Write the marker to each partition, local or remote."""
-        image, me = self._cluster.controller.image, self._cluster.quorum.node_id
+        image = self._cluster.controller.image
+        me = self._cluster.quorum.node_id
         by_leader: dict[int, list[TopicPartition]] = {}
         for key in partitions:
             by_leader.setdefault(leader_of(image, *key, or_else=me), []).append(key)

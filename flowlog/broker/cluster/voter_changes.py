@@ -28,7 +28,8 @@ from flowlog.wire import messages
 
 from .active_controller import ActiveController
 
-API_VERSIONS, UPDATE_RAFT_VOTER = 18, 82
+API_VERSIONS = 18
+UPDATE_RAFT_VOTER = 82
 ANSWER_S: Final = 2.0
 POLL_INTERVAL_S: Final = 0.5
 
@@ -139,7 +140,8 @@ class VoterChanges:
 
     async def run(self) -> None:
         """Keep this node's address in the voter set up to date."""
-        quorum, address = self._quorum, self._quorum.own_address
+        quorum = self._quorum
+        address = self._quorum.own_address
         has_moved = address != quorum.addresses.get(quorum.node_id)  # Or it has two names.
         while True:
             await anyio.sleep(POLL_INTERVAL_S)

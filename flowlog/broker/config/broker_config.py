@@ -187,7 +187,8 @@ def refuse_outranked(flags: Mapping[str, str], settings: Mapping[str, str]) -> N
         rivals = [rival for rival in stronger if rival in settings]
         if name not in flags or not rivals or not flags.keys().isdisjoint(stronger):
             continue
-        alone, main = BrokerConfig(translate({name: flags[name]}).settings), stronger[0]
+        alone = BrokerConfig(translate({name: flags[name]}).settings)
+        main = stronger[0]
         if alone.value(main) != BrokerConfig(settings).value(main):
             raise ConfigError(
                 f"-X {name}={flags[name]} would have no effect: the file or the environment has"

@@ -48,7 +48,8 @@ Notes = Iterator[str]
 
 def moved_listener(settings: Mapping[str, str], key: str, text: str) -> str:
     """The new value of a list of listeners. A bare address, as of --listen, keeps TLS and logins."""
-    protocols, controllers = protocol_map(settings), controller_names(settings)
+    protocols = protocol_map(settings)
+    controllers = controller_names(settings)
     if "://" in text or not text or settings.get(LISTENERS) is None:
         return text
     clients = [name for name in endpoints(settings, LISTENERS) if name not in controllers]
@@ -149,7 +150,8 @@ def _agree_on_name(settings: Settings) -> None:
 
     --listen and --advertise name no listener: the only one is meant, whatever a file calls it.
     """
-    controllers, protocols = controller_names(settings), protocol_map(settings)
+    controllers = controller_names(settings)
+    protocols = protocol_map(settings)
     [name] = (
         listener for listener in endpoints(settings, LISTENERS) if listener not in controllers
     )
@@ -185,7 +187,8 @@ def _fill_in_hosts(settings: Settings) -> Notes:
 
 def _check_voter(settings: Settings) -> None:
     """A voter must be listed with the port of a listener that serves the quorum."""
-    listeners, node_id = read_listeners(settings).values(), settings.get("node.id", "1")
+    listeners = read_listeners(settings).values()
+    node_id = settings.get("node.id", "1")
     own = [voter for voter in words(settings.get(VOTERS, "")) if voter.partition("@")[0] == node_id]
     if not own or not controller_names(settings):
         return

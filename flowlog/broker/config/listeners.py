@@ -145,7 +145,8 @@ class ListenerConfig:
 
 def read_listeners(settings: Mapping[str, str]) -> dict[str, ListenerConfig]:
     """The listeners by name, in the order given. Raises ConfigError if they do not fit together."""
-    bound, advertised = endpoints(settings, LISTENERS), endpoints(settings, ADVERTISED)
+    bound = endpoints(settings, LISTENERS)
+    advertised = endpoints(settings, ADVERTISED)
     controllers = controller_names(settings)
     clients = [name for name in bound if name not in controllers]
     if not clients:

@@ -113,7 +113,8 @@ def check_tiered_topic(values: Mapping[str, Any], *, was_tiered: bool, has_store
             f"a compacted topic cannot have {TOPIC_ENABLE}=true", hint="use cleanup.policy=delete"
         )
     for name in ("retention.bytes", "retention.ms"):
-        total, local = values[name], values[f"local.{name}"]
+        total = values[name]
+        local = values[f"local.{name}"]
         if total > UNLIMITED and (local == UNLIMITED or local > total):
             raise ConfigError(
                 f"local.{name}={local} keeps more than {name}={total}, which counts both tiers",

@@ -195,7 +195,8 @@ def _check_registration(image: MetadataImage, registration: Registration) -> Non
         except ConfigError as error:
             raise KafkaError(ErrorCode.unsupported_version, f"{error}; {error.hint}") from None
     for name in (*image.features, KRAFT_VERSION):
-        wanted, given = level(image, name), ranges.get(name)
+        wanted = level(image, name)
+        given = ranges.get(name)
         if wanted and (given is None or not given.min_level <= wanted <= given.max_level):
             raise KafkaError(
                 ErrorCode.unsupported_version,

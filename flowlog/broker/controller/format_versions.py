@@ -70,7 +70,8 @@ def _feature_levels(encoded: bytes) -> Iterator[tuple[str, int]]:
 def _kraft_level(key: bytes, value: bytes) -> Iterator[tuple[str, int]]:
     if len(key) < KEY.size:
         raise StorageError("a control record without a type")
-    number, version = KEY.unpack_from(key)[1], int.from_bytes(value[:2], "big")
+    number = KEY.unpack_from(key)[1]
+    version = int.from_bytes(value[:2], "big")
     if number not in NAMES or version > (1 if NAMES[number] == "leader_change_message" else 0):
         raise UnknownRecordError(f"a control record of type {number}, version {version}")
     if isinstance(record := decode_control_record(key, value), KRaftVersion):

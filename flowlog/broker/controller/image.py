@@ -274,7 +274,8 @@ class MetadataImage:
             case EndTransactionRecord() | AbortTransactionRecord():
                 if self._held_back is None:
                     raise StorageError("a metadata transaction ends but never began")
-                held, self._held_back = self._held_back, None
+                held = self._held_back
+                self._held_back = None
                 if isinstance(record, AbortTransactionRecord):
                     return ()
                 for held_offset, held_record in held:

@@ -178,7 +178,8 @@ def read_json_log(values: Iterable[bytes]) -> tuple[str | None, list[MetadataRec
     Raises:
         StorageError: a record is malformed, or of another version.
     """
-    cluster_id, image = None, MetadataImage()
+    cluster_id = None
+    image = MetadataImage()
     for feature in newest_levels():  # These were the implicit defaults.
         image.apply(feature)
     for value in values:

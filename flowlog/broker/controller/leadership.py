@@ -96,7 +96,8 @@ def change_isr(
     """
     stored = stored or partition
     replicas = partition.replicas
-    adding, removing = partition.adding_replicas, partition.removing_replicas
+    adding = partition.adding_replicas
+    removing = partition.removing_replicas
     if (adding or removing) and _is_moved(partition, isr):
         replicas = tuple(node for node in replicas if node not in removing)
         isr = [node for node in isr if node not in removing]
@@ -162,12 +163,15 @@ def _elect(
     if leader == NO_LEADER and not in_sync:
         leader = next((node for node in replicas if node in elr and may_lead(node)), NO_LEADER)
         if leader != NO_LEADER:
-            in_sync, elr = (leader,), tuple(node for node in elr if node != leader)
+            elr = tuple(node for node in elr if node != leader)
+            in_sync = (leader,)
     if leader == NO_LEADER:
         candidates = () if in_sync or elr else last_known
         leader = _choose_unclean(replicas, candidates, may_lead, rules)
         if leader != NO_LEADER:
-            in_sync, elr, recovery = (leader,), (), RECOVERING
+            in_sync = (leader,)
+            elr = ()
+            recovery = RECOVERING
     if leader == NO_LEADER and not in_sync and partition.leader != NO_LEADER:
         last_known = _with_new(last_known, (partition.leader,))
     elif leader != NO_LEADER and len(in_sync) >= min(rules.min_isr, len(replicas)):
@@ -532,7 +536,8 @@ def decide_directory(
         return ErrorCode.unknown_topic_id
     if not 0 <= index < len(topic.partitions):
         return ErrorCode.unknown_topic_or_partition
-    partition, node_id = topic.partitions[index], broker.node_id
+    partition = topic.partitions[index]
+    node_id = broker.node_id
     if node_id not in partition.replicas:
         return ErrorCode.not_leader_or_follower
     directories = tuple(

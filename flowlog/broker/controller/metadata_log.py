@@ -121,7 +121,8 @@ class PartitionMetadataLog:
         A log of JSON records becomes a snapshot first, and is deleted only once that is on disk. A
         crash may leave the snapshot with all or part of the old log.
         """
-        log, newest = self._log, self._newest_snapshot()
+        log = self._log
+        newest = self._newest_snapshot()
         has_json = any(is_json(record.value) for record in islice(log.reader.records(), 1))
         if has_json and (newest is None or newest.end_offset < log.log_end_offset):
             newest = self._convert()

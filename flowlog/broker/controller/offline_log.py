@@ -35,7 +35,8 @@ def write_metadata_log(directory: LogManager, snapshot: Snapshot) -> None:
 
     Raises OSError.
     """
-    files, end_offset = directory.files, snapshot.id.end_offset
+    files = directory.files
+    end_offset = snapshot.id.end_offset
     kept = LogConfig(retention_ms=-1, retention_bytes=-1)
     log = directory.get(TOPIC_ID, 0) or directory.create(TOPIC, TOPIC_ID, 0, kept)
     assert end_offset >= max(1, log.log_end_offset), (end_offset, log.log_end_offset)

@@ -161,12 +161,15 @@ class RecordCodec:
 
     def encode(self, record: Any) -> tuple[int, bytes]:
         """Return the record's version and its encoded fields."""
-        version, tags, count = self._written, bytearray(), 0
+        version = self._written
+        tags = bytearray()
+        count = 0
         for tag, (name, field_type, tagged) in self._tagged.items():
             value = getattr(record, name)
             if value is None or value == tagged.absent:
                 continue
-            version, count = max(version, tagged.since), count + 1
+            version = max(version, tagged.since)
+            count += 1
             encoded = bytearray()
             field_type.put(encoded, value)
             put_tag(tags, tag, encoded)
@@ -183,7 +186,8 @@ class RecordCodec:
         Raises:
             Any of `flowlog.wire.primitives.MALFORMED`.
         """
-        end, values = len(buffer), {}
+        end = len(buffer)
+        values = {}
         for name, field_type, since in self._plain:
             if version >= since:
                 values[name], position = field_type.read(buffer, position, end)

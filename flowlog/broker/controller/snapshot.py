@@ -217,7 +217,8 @@ def partition_record(topic: TopicImage, partition: PartitionImage) -> PartitionR
 
 def encode_snapshot(snapshot: Snapshot) -> bytes:
     """The whole file."""
-    timestamp_ms, epoch = snapshot.last_timestamp_ms, snapshot.id.epoch
+    timestamp_ms = snapshot.last_timestamp_ms
+    epoch = snapshot.id.epoch
     header: list[ControlRecord] = [SnapshotHeader(timestamp_ms)]
     if snapshot.kraft_version:
         header.append(KRaftVersion(snapshot.kraft_version))

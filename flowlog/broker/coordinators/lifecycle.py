@@ -55,7 +55,8 @@ class Coordinators:
         clock: Clock,
         cluster: Cluster | None = None,
     ) -> None:
-        image, partitions = node.controller.image, node.partitions
+        image = node.controller.image
+        partitions = node.partitions
         self._partitions = partitions
         self.share_states = share_state_coordinator(config, image, partitions, topics, clock)
         states: SharePersister = self.share_states

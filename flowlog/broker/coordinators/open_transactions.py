@@ -45,7 +45,8 @@ async def abort_open_transactions(
             open_in.setdefault(producer_id, set()).add((partition.topic, partition.index))
     may_abort: dict[int, bool] = {}
     for transactional_id, transaction in coordinator.list_transactions(Filters()):
-        producer_id, state = transaction.producer_id, transaction.state
+        producer_id = transaction.producer_id
+        state = transaction.state
         is_hanging = not transaction.partitions.issuperset(open_in.get(producer_id, ()))
         is_suspect = is_hanging or not (only_hanging or state.is_idle)
         may_abort[producer_id] = is_suspect and state is not TransactionState.PREPARE_COMMIT
@@ -56,7 +57,8 @@ async def abort_open_transactions(
     # A damaged partition of the coordinator may hold the decision for an unknown producer.
     knows_all = coordinator.has_all_partitions
     for partition in tuple(partitions):
-        key, producers = (partition.topic, partition.index), partition.log.producers
+        key = (partition.topic, partition.index)
+        producers = partition.log.producers
         for producer_id, first_offset in tuple(producers.transactions.open.items()):
             entry = producers.get(producer_id)
             if entry is None or not may_abort.get(producer_id, knows_all):

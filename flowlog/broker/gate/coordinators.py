@@ -65,7 +65,8 @@ def hide_assignments(call: Call) -> Any:
 
 def offset_fetch(call: Call) -> Any:
     """Describe on the group, and on each topic."""
-    request, version = call.request, call.context.version
+    request = call.request
+    version = call.context.version
     if version >= GROUPS_SINCE:
         return offsets_of_groups(call, "partition_indexes")
     if error := call.error(Operation.DESCRIBE, Resource.GROUP, request.group_id):
@@ -84,7 +85,8 @@ def offsets_of_groups(call: Call, partitions_field: str = "partitions") -> Any:
         path=("groups",),
     )
     path = ("groups", "topics", "partitions")
-    allowed, refused_topics = [], dict[str, list[Any]]()
+    allowed = []
+    refused_topics = dict[str, list[Any]]()
     for group in groups:
         if group.topics is not None:
             topics, refused = split(

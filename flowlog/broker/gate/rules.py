@@ -65,7 +65,8 @@ class Call(NamedTuple):
         if in_rows or not hasattr(response, "error_code"):
             lists = row_lists(self.api, self.request)
             if lists is not None:
-                (field, *inner), path = lists[0].split("."), lists[1].split(".")
+                field, *inner = lists[0].split(".")
+                path = lists[1].split(".")
                 rows = getattr(self.request, field)
                 refused = refused_rows(self.api, rows, error, inner=inner, path=path)
                 setattr(response, path[0], tuple(refused))
@@ -156,7 +157,8 @@ def each_row(error_of: RowError) -> Rule:
         lists = row_lists(call.api, call.request)
         if lists is None:
             return call.proceed()
-        (field, *inner), path = lists[0].split("."), lists[1].split(".")
+        field, *inner = lists[0].split(".")
+        path = lists[1].split(".")
         rows = getattr(call.request, field)
         allowed, refused = split(call, rows, error_of, inner=inner, path=path)
         if not refused:
@@ -175,7 +177,8 @@ def split(
     path: Sequence[str],
 ) -> tuple[tuple[Any, ...], list[Any]]:
     """The allowed request rows, and response rows for the others; see `refused_rows`."""
-    allowed, refused = [], []
+    allowed = []
+    refused = []
     for row in rows:
         if (error := error_of(call, row)) is None:
             allowed.append(row)

@@ -26,10 +26,12 @@ TOPIC_DENIED: Final = ErrorCode.topic_authorization_failed
 
 def produce(call: Call) -> Any:
     """Write on the transactional id, if there is one, and on each topic."""
-    request, whole = call.request, None
+    request = call.request
+    whole = None
     if request.transactional_id is not None:
         whole = call.error(Operation.WRITE, Resource.TRANSACTIONAL_ID, request.transactional_id)
-    allowed, refused = [], []
+    allowed = []
+    refused = []
     for topic in request.topics:
         error = whole or call.rights.topic_error(Operation.WRITE, topic.name, topic.topic_id)
         if error is None:
@@ -101,7 +103,8 @@ def metadata(call: Call) -> Any:
 
 def describe_topic_partitions(call: Call) -> Any:
     """Describe on each topic. Hidden topics are left out before paging: a cursor names one."""
-    m, request = messages.describe_topic_partitions, call.request
+    m = messages.describe_topic_partitions
+    request = call.request
     rows = request.topics
     if not rows:
         visible = filter(call.rights.may_describe_topic, call.context.services.metadata.topics)
@@ -123,7 +126,8 @@ def hide_created_settings(call: Call) -> Any:
         for row in response.topics:
             is_shown = call.rights.may(Operation.DESCRIBE_CONFIGS, Resource.TOPIC, row.name)
             if not (is_shown or row.error_code):
-                row.topic_config_error_code, row.configs = TOPIC_DENIED, ()
+                row.topic_config_error_code = TOPIC_DENIED
+                row.configs = ()
                 row.num_partitions = row.replication_factor = -1
 
     return call.proceed(amend)

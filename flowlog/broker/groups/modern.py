@@ -59,9 +59,12 @@ class ModernState[M: Subscriber, A, Own]:
 
     def copy(self) -> Self:
         copied = self.__class__.__new__(self.__class__)
-        copied.epoch, copied.metadata_hash = self.epoch, self.metadata_hash
-        copied.target_epoch, copied.targets = self.target_epoch, self.targets.copy()
-        copied.members, copied.current = self.members.copy(), self.current.copy()
+        copied.epoch = self.epoch
+        copied.metadata_hash = self.metadata_hash
+        copied.target_epoch = self.target_epoch
+        copied.targets = self.targets.copy()
+        copied.members = self.members.copy()
+        copied.current = self.current.copy()
         return copied
 
     def __eq__(self, other: object) -> bool:

@@ -102,7 +102,8 @@ class ModernDraft[M: Subscriber, A, Own]:
             self.add(TargetRecord(self.group.kind, self.group_id, member_id, target))
 
     def remove_member(self, member_id: str) -> None:
-        kind, group_id = self.group.kind, self.group_id
+        kind = self.group.kind
+        group_id = self.group_id
         self.add(AssignmentRecord(kind, group_id, member_id, None))
         self.add(TargetRecord(kind, group_id, member_id, None))
         self.add(MemberRecord(kind, group_id, member_id, None))

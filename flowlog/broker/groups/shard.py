@@ -109,7 +109,8 @@ MODERN_GROUPS: Final[Mapping[GroupKind, type[ConsumerGroup] | type[ShareGroup]]]
 
 def replay_modern(shard: GroupShard, record: Any) -> None:
     """A group's first record creates it; the tombstone of its epoch record deletes it."""
-    group_id, unwritten = record.group_id, shard.context.unwritten_groups
+    group_id = record.group_id
+    unwritten = shard.context.unwritten_groups
     group_type = MODERN_GROUPS[record.kind]
     group: Any = shard.groups.get(group_id)
     if not isinstance(group, group_type):

@@ -193,7 +193,8 @@ class ShareGroupCoordinator:
 
     async def _delete_states(self, shard: Shard, group: ShareGroup, topics: set[UUID]) -> None:
         """Record the deletion in the group first, so it ignores state left over by a crash."""
-        group_id, gone = group.group_id, states.to_delete(group, topics)
+        group_id = group.group_id
+        gone = states.to_delete(group, topics)
         await self._decide(shard, group_id, lambda draft: states.deleting(draft, topics))
         await change_all(gone, self._persister.delete)
 

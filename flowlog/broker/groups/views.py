@@ -127,8 +127,10 @@ def describe_consumer_group(group: ConsumerGroup) -> ConsumerGroupView:
 
 
 def _consumer_member(group: ConsumerGroup, member_id: str) -> ConsumerMemberView:
-    state, topics = group.state, group.context.topics
-    member, current = state.members[member_id], state.held_by(member_id)
+    state = group.state
+    topics = group.context.topics
+    member = state.members[member_id]
+    current = state.held_by(member_id)
     return ConsumerMemberView(
         member_id,
         member.instance_id,
@@ -175,7 +177,8 @@ def describe_share_group(group: ShareGroup) -> ShareGroupView:
 
 
 def _share_member(group: ShareGroup, member_id: str) -> ShareMemberView:
-    member, current = group.state.members[member_id], group.state.held_by(member_id)
+    member = group.state.members[member_id]
+    current = group.state.held_by(member_id)
     return ShareMemberView(
         member_id,
         member.rack_id,

@@ -29,7 +29,8 @@ async def handle(request: Any, context: RequestContext) -> Any:
         context.cluster.check_id(request.cluster_id)
         await context.cluster.voter_changes.add(voter)
     except KafkaError as error:
-        answer.error_code, answer.error_message = error.error_code, error.message
+        answer.error_code = error.error_code
+        answer.error_message = error.message
     return answer
 
 
@@ -41,10 +42,8 @@ def _endpoints(request: Any, context: RequestContext) -> tuple[VoterEndpoint, ..
     given = tuple(
         VoterEndpoint(listener.name, listener.host, listener.port) for listener in request.listeners
     )
-    config, broker = (
-        context.services.config,
-        context.services.metadata.brokers.get(request.voter_id),
-    )
+    config = context.services.config
+    broker = context.services.metadata.brokers.get(request.voter_id)
     own = config.client_listeners[0]
     if broker and len(given) == 1 and not config.controller_names and own.name in broker.endpoints:
         addresses = {

@@ -83,7 +83,9 @@ def _row(
     topic = image.topics_by_id.get(topic_id)
     if topic is not None and 0 <= index < len(topic.partitions):
         partition = topic.partitions[index]
-        row.leader_id, row.leader_epoch = partition.leader, partition.leader_epoch
-        row.isr, row.partition_epoch = partition.isr, partition.partition_epoch
+        row.leader_id = partition.leader
+        row.leader_epoch = partition.leader_epoch
+        row.isr = partition.isr
+        row.partition_epoch = partition.partition_epoch
         row.leader_recovery_state = partition.recovery_state
     return row

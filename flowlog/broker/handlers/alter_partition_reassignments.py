@@ -50,7 +50,8 @@ async def handle(request: Any, context: RequestContext) -> Any:
     try:
         await context.services.controller.change_for_client(decide)
     except KafkaError as error:
-        answer.error_code, answer.error_message = error.error_code, error.message
+        answer.error_code = error.error_code
+        answer.error_message = error.message
         return answer
     answer.responses = tuple(
         m.ReassignableTopicResponse(
@@ -70,5 +71,6 @@ def _outcome(index: int, error: KafkaError | None) -> Any:
         partition_index=index
     )
     if error is not None:
-        row.error_code, row.error_message = error.error_code, error.message
+        row.error_code = error.error_code
+        row.error_message = error.message
     return row

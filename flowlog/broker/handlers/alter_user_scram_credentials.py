@@ -48,7 +48,8 @@ async def handle(request: Any, context: RequestContext) -> Any:
     results = [m.AlterUserScramCredentialsResult(user=user) for user in times]
     for row in results:
         if found := errors.get(row.user):
-            row.error_code, row.error_message = found.error_code, found.message
+            row.error_code = found.error_code
+            row.error_message = found.message
     return m.AlterUserScramCredentialsResponse(results=tuple(results))
 
 
@@ -76,7 +77,8 @@ def _upsertion(row: Any, scram: Scram, _image: MetadataImage) -> MetadataRecord:
         raise _unacceptable(
             f"a salted password and a salt of 1 to {FIELD_BYTES_MAX} bytes are needed"
         )
-    salt, salted = bytes(row.salt), bytes(row.salted_password)
+    salt = bytes(row.salt)
+    salted = bytes(row.salted_password)
     return credential(row.name, scram, salt=salt, salted=salted, iterations=row.iterations)
 
 

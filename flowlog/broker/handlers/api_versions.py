@@ -31,7 +31,8 @@ _SOFTWARE = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 def handle(request: Any, context: RequestContext) -> Any:
     m = messages.api_versions
     if context.version >= SOFTWARE_SINCE:
-        name, version = request.client_software_name, request.client_software_version
+        name = request.client_software_name
+        version = request.client_software_version
         if not (_SOFTWARE.fullmatch(name) and _SOFTWARE.fullmatch(version)):
             return m.ApiVersionsResponse(error_code=ErrorCode.invalid_request)
         context.client.software = f"{name} {version}"

@@ -74,8 +74,10 @@ async def _beat(request: Any, context: RequestContext) -> HeartbeatAnswer:
 
 def _is_behind_cut(request: Any, context: RequestContext) -> bool:
     """Note whom the broker cannot reach, and return whether it has to be fenced for a cut link."""
-    cluster, node_id = context.cluster, request.broker_id
-    image, now_ms = cluster.controller.image, context.services.clock.monotonic_ms()
+    cluster = context.cluster
+    node_id = request.broker_id
+    image = cluster.controller.image
+    now_ms = context.services.clock.monotonic_ms()
     silent: tuple[int, ...] = ()
     with suppress(msgspec.DecodeError):  # The field is empty while all links work.
         silent = msgspec.json.decode(request.links, type=BrokerLinks).silent

@@ -35,7 +35,8 @@ def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
 
 
 def _heartbeat(request: Any, context: RequestContext) -> ConsumerHeartbeat:
-    names, owned = request.subscribed_topic_names, request.topic_partitions
+    names = request.subscribed_topic_names
+    owned = request.topic_partitions
     member_id = request.member_id
     if context.version == 0 and not member_id and not request.member_epoch:
         member_id = str(uuid4())

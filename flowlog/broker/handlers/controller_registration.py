@@ -37,5 +37,6 @@ async def handle(request: Any, context: RequestContext) -> Any:
     try:
         await context.cluster.controller.change_for_client(lambda _: [record])
     except KafkaError as error:
-        answer.error_code, answer.error_message = error.error_code, error.message
+        answer.error_code = error.error_code
+        answer.error_message = error.message
     return answer

@@ -44,6 +44,7 @@ async def handle(request: Any, context: RequestContext) -> Any:
                 admit=admit,
             )
         except KafkaError as error:
-            row.error_code, row.error_message = error.error_code, error.message
+            row.error_code = error.error_code
+            row.error_message = error.message
         rows[topic.name] = row
     return m.CreatePartitionsResponse(results=tuple(rows.values()))

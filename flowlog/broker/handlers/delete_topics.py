@@ -41,7 +41,8 @@ async def handle(request: Any, context: RequestContext) -> Any:
                 raise KafkaError(ErrorCode.invalid_request, f"{name or topic_id} appears twice")
             row.name, row.topic_id = await _delete(name, topic_id, context)
         except KafkaError as error:
-            row.error_code, row.error_message = error.error_code, error.message
+            row.error_code = error.error_code
+            row.error_message = error.message
         rows[name, topic_id] = row
     return m.DeleteTopicsResponse(responses=tuple(rows.values()))
 

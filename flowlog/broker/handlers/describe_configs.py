@@ -30,7 +30,8 @@ def handle(request: Any, context: RequestContext) -> Any:
                 resource.resource_type, resource.resource_name
             )
         except KafkaError as error:
-            row.error_code, row.error_message = error.error_code, error.message
+            row.error_code = error.error_code
+            row.error_message = error.message
         else:
             wanted = resource.configuration_keys
             row.configs = tuple(

@@ -49,7 +49,8 @@ def _voters(context: RequestContext) -> tuple[Any, ...]:
     name = context.listener.name
     addresses = {context.services.node_id: context.broker_address()}
     if cluster is not None:
-        name, addresses = context.services.config.quorum_security.name, {**cluster.quorum.addresses}
+        name = context.services.config.quorum_security.name
+        addresses = {**cluster.quorum.addresses}
     return tuple(
         m.Node(node_id=node_id, listeners=(m.Listener(name=name, host=host, port=port),))
         for node_id, (host, port) in sorted(addresses.items())
@@ -77,7 +78,8 @@ def _partition(topic: str, index: int, context: RequestContext) -> Any:
             current_voters=tuple(_replica(row) for row in rows if row.is_voter),
             observers=tuple(_replica(row) for row in rows if not row.is_voter),
         )
-    end_offset, now_ms = services.metadata.offset, services.clock.now_ms()
+    end_offset = services.metadata.offset
+    now_ms = services.clock.now_ms()
     alone = m.ReplicaState(
         replica_id=services.node_id,
         replica_directory_id=_directory(services.directory_id),

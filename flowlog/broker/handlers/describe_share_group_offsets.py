@@ -31,7 +31,10 @@ from flowlog.wire import messages
 API_KEY: Final = 90
 VERSIONS: Final = (0, 1)
 NO_LAG: Final = -1
-LIST_OFFSETS, LIST_VERSION, LATEST, AS_CONSUMER = 2, 7, -1, -1
+LIST_OFFSETS = 2
+LIST_VERSION = 7
+LATEST = -1
+AS_CONSUMER = -1
 TIMEOUT_S: Final = 3.0
 
 Ends = dict[tuple[str, int], int]

@@ -75,5 +75,6 @@ def _wanted(request: Any, image: MetadataImage) -> dict[str, Sequence[int]]:
 def _row(index: int, error: KafkaError | None) -> Any:
     row = messages.elect_leaders.PartitionResult(partition_id=index)
     if error is not None:
-        row.error_code, row.error_message = error.error_code, error.message
+        row.error_code = error.error_code
+        row.error_message = error.message
     return row

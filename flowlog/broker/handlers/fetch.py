@@ -341,7 +341,8 @@ def _nearer_replica(
     partition: Partition, offset: int, rack: str, context: RequestContext
 ) -> int | None:
     """A follower in the client's rack that has what it asks for; None if this one will do."""
-    services, brokers = context.services, context.services.metadata.brokers
+    services = context.services
+    brokers = context.services.metadata.brokers
     if partition.replicas is None or services.config.string("replica.selector.class") != RACK_AWARE:
         return None
     if services.config.string("broker.rack") == rack:
@@ -393,8 +394,10 @@ def _read(
         context.services.cluster.check_knows_ends()  # A reader would take the partition for idle.
     if wanted.fetch_offset == end_offset or (room_bytes <= 0 and not is_first):
         return
-    offset, max_bytes = wanted.fetch_offset, min(wanted.max_bytes, room_bytes)
-    tiering, log = context.services.tiering, partition.log
+    offset = wanted.fetch_offset
+    max_bytes = min(wanted.max_bytes, room_bytes)
+    tiering = context.services.tiering
+    log = partition.log
     if tiering is not None and log.log_start_offset <= offset < log.local_start_offset:
         found = tiering.reader.read(
             log,

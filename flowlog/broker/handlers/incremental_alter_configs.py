@@ -48,7 +48,8 @@ async def handle(request: Any, context: RequestContext) -> Any:
                 validate_only=request.validate_only,
             )
         except KafkaError as error:
-            row.error_code, row.error_message = error.error_code, error.message
+            row.error_code = error.error_code
+            row.error_message = error.message
         rows.append(row)
     return m.IncrementalAlterConfigsResponse(responses=tuple(rows))
 

@@ -26,7 +26,8 @@ async def handle(request: Any, context: RequestContext) -> Any:
         groups = context.services.groups.list_groups()
     except KafkaError as error:
         return m.ListGroupsResponse(error_code=error.error_code)
-    states, types = _names(request.states_filter), _names(request.types_filter)
+    states = _names(request.states_filter)
+    types = _names(request.types_filter)
     rows: list[Any] = []
     for start in range(0, len(groups), GROUPS_AT_ONCE):
         if start:

@@ -59,7 +59,8 @@ Found = tuple[int, int, int]  # offset, timestamp in milliseconds, leader epoch;
 
 async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.list_offsets
-    topics, remote = [], []
+    topics = []
+    remote = []
     for topic in request.topics:
         rows = [_unanswered(query) for query in topic.partitions]
         for query, row in zip(topic.partitions, rows, strict=True):
@@ -143,8 +144,10 @@ async def _answer(row: Any, topic: str, query: Any, request: Any, context: Reque
 async def unread_from(partition: Partition, offset: int, services: Services) -> Unread:
     """The committed records from `offset` on. Raises KafkaError."""
     partition.check_knows_committed()
-    end_offset, now_ms = partition.high_watermark, services.clock.now_ms()
-    log, offset = partition.log, max(offset, partition.log.log_start_offset)
+    end_offset = partition.high_watermark
+    now_ms = services.clock.now_ms()
+    log = partition.log
+    offset = max(offset, partition.log.log_start_offset)
     if services.tiering is not None and 0 < log.local_start_offset - offset <= NEAR_OFFSETS:
         with suppress(KafkaError):  # A lag never waits for the store: a later question finds them.
             found = services.tiering.reader.read(

@@ -184,7 +184,8 @@ def _topic_row(topic: TopicImage, *, operations: int, unreachable: set[int], why
     )
     for row in rows if unreachable else ():
         if row.leader_id in unreachable:
-            row.leader_id, row.error_code = NO_LEADER, why
+            row.leader_id = NO_LEADER
+            row.error_code = why
     return m.MetadataResponseTopic(
         name=topic.name,
         topic_id=topic.topic_id,

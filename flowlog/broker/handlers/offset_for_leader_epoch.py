@@ -87,5 +87,6 @@ def _replica_end_offset(topic: str, query: Any, context: RequestContext) -> Any:
     if log is None:
         row.error_code = ErrorCode.unknown_topic_or_partition
     else:
-        row.leader_epoch, row.end_offset = log.epochs.latest_epoch, log.log_end_offset
+        row.leader_epoch = log.epochs.latest_epoch
+        row.end_offset = log.log_end_offset
     return row

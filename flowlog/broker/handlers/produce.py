@@ -223,7 +223,8 @@ async def _reject_if_deposed(rejected: list[Batch], context: RequestContext) -> 
     led = await context.cluster.confirm_leadership({batch.partition for batch in rejected})
     for target, partition, records, row, _ in rejected:
         if partition not in led:
-            row.error_code, row.error_message = ErrorCode.not_leader_or_follower, None
+            row.error_code = ErrorCode.not_leader_or_follower
+            row.error_message = None
             row.log_start_offset = -1
             _note_refused(target, records, row, context)
 
@@ -252,7 +253,8 @@ def _answer_committed(
     """The wait is over: only what is committed is acknowledged."""
     for partition, end_offset, row in appended:
         if (error_code := replication_error(partition, end_offset)) is not None:
-            row.error_code, row.base_offset = error_code, -1
+            row.error_code = error_code
+            row.base_offset = -1
     return _answer(request, context, results)
 
 
@@ -288,9 +290,11 @@ def _append_topic(
     deferred: list[Batch],
     admissions: Admissions = NO_ADMISSIONS,
 ) -> ProduceTopicResult:
-    rows, order = [], context.client.batch_order
+    rows = []
+    order = context.client.batch_order
     for index, records in topic.partitions:
-        row, target = ProducePartitionResult(index), (topic.name or topic.topic_id, index)
+        row = ProducePartitionResult(index)
+        target = (topic.name or topic.topic_id, index)
         partition = verification = batch = None
         try:
             partition = _find(topic, index, request, context)
@@ -333,7 +337,8 @@ def _reject(
         logger.debug("%r: cannot append: %s", partition, error)
         row.error_code = ErrorCode.kafka_storage_error
         return
-    row.error_code, row.error_message = error.error_code, error.message
+    row.error_code = error.error_code
+    row.error_message = error.message
     if error.error_code is ErrorCode.invalid_timestamp:
         what = "records of %r are refused, a client's clock or this one is wrong: %s"
         logger.warning(what, partition, error.message)

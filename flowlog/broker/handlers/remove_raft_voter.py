@@ -24,5 +24,6 @@ async def handle(request: Any, context: RequestContext) -> Any:
         key = Key(request.voter_id, request.voter_directory_id)
         await context.cluster.voter_changes.remove(key)
     except KafkaError as error:
-        answer.error_code, answer.error_message = error.error_code, error.message
+        answer.error_code = error.error_code
+        answer.error_message = error.message
     return answer

@@ -19,7 +19,8 @@ VERSIONS: Final = (0, 2)
 
 
 async def handle(request: Any, context: RequestContext) -> Any:
-    m, login = messages.sasl_authenticate, context.client.login
+    m = messages.sasl_authenticate
+    login = context.client.login
     try:
         if login is None or not login.policy.exchanges:
             raise KafkaError(ErrorCode.illegal_sasl_state, "this listener does not use SASL")

@@ -21,7 +21,8 @@ VERSIONS: Final = (0, 1)
 
 
 async def handle(request: Any, context: RequestContext) -> Any:
-    m, login = messages.sasl_handshake, context.client.login
+    m = messages.sasl_handshake
+    login = context.client.login
     if login is None or not login.policy.exchanges:
         return m.SaslHandshakeResponse(error_code=ErrorCode.illegal_sasl_state)
     response = m.SaslHandshakeResponse(mechanisms=tuple(login.policy.exchanges))

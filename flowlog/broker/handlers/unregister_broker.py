@@ -25,5 +25,6 @@ async def handle(request: Any, context: RequestContext) -> Any:
             partial(decide_unregistration, node_id=request.broker_id)
         )
     except KafkaError as error:
-        answer.error_code, answer.error_message = error.error_code, error.message
+        answer.error_code = error.error_code
+        answer.error_message = error.message
     return answer

@@ -83,7 +83,8 @@ class CleanerProcess:
 
     async def kill(self) -> None:
         """Kill the process; its unfinished files are left behind."""
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is not None:
             with suppress(ProcessLookupError):
                 process.kill()

@@ -100,7 +100,8 @@ class Housekeeping:
         """The time used for expiry; logs once when it departs from the wall clock."""
         now_ms = self._clock.now_ms()
         expiry_ms = self._node.expiry.at(now_ms=now_ms, monotonic_ms=self._clock.monotonic_ms())
-        was_ahead, self._is_ahead = self._is_ahead, expiry_ms != now_ms
+        was_ahead = self._is_ahead
+        self._is_ahead = expiry_ms != now_ms
         if self._is_ahead and not was_ahead:
             logger.log(
                 logging.INFO if was_ahead is None else logging.WARNING,  # Downtime is normal.
@@ -251,6 +252,7 @@ class Housekeeping:
         now_ms = self._clock.monotonic_ms()
         for connection in tuple(self._connections):
             if connection.was_active:
-                connection.was_active, connection.last_active_ms = False, now_ms
+                connection.was_active = False
+                connection.last_active_ms = now_ms
             elif connection.is_idle and connection.last_active_ms < now_ms - idle_ms:
                 connection.close_idle()

@@ -125,7 +125,8 @@ class LogCleaner:
         Raises:
             CleaningFailedError, StorageError, KafkaError: cleaning failed; the log is intact.
         """
-        log, started_ms = chosen.log, self._clock.monotonic_ms()
+        log = chosen.log
+        started_ms = self._clock.monotonic_ms()
         expiry_ms = self._node.expiry.at(now_ms=self._clock.now_ms(), monotonic_ms=started_ms)
         if log.recovery_point < chosen.dirty.first_uncleanable_offset:
             await self._node.group_commit.flush(log)

@@ -41,7 +41,8 @@ class Collector:
 
     def __init__(self, server: BrokerServer) -> None:
         self._server = server
-        self._node, self._services = server.node, server.services
+        self._node = server.node
+        self._services = server.services
         self._image = self._services.metadata
         self._requests: defaultdict[int, Durations] = defaultdict(Durations)
         self._services.request_durations = self._requests
@@ -133,7 +134,8 @@ class Collector:
 
     async def _topics(self, slices: Slices) -> Snapshot:
         """Move the logs' counts to their topics' totals."""
-        partitions, traffic = self._services.partitions, self._traffic
+        partitions = self._services.partitions
+        traffic = self._traffic
         for deleted in traffic.keys() - self._image.topics.keys() - {OTHER}:
             del traffic[deleted]
         sizes: Counter[str] = Counter()
@@ -199,16 +201,19 @@ class Collector:
 
     def _ask_disks(self, paths: Iterable[str]) -> Snapshot:
         files = self._node.directory.files
-        free, size = {}, {}
+        free = {}
+        size = {}
         for path in paths:
             with suppress(OSError):
                 label = path.encode(errors="replace").decode()
+                # At once: a disk has both figures or neither.
                 free[label], size[label] = files.free_bytes(path), files.total_bytes(path)
         return {"disk_free_bytes": _labelled(free), "disk_size_bytes": _labelled(size)}
 
     def _replicas_behind(self) -> int:
         """Followers that have a leader to catch up with, and are not new to their partition."""
-        me, count = self._services.node_id, 0
+        me = self._services.node_id
+        count = 0
         for topic_id, index in self._services.partitions.followed:
             if (topic := self._image.topics_by_id.get(topic_id)) is not None:
                 partition = topic.partitions[index]
@@ -228,7 +233,8 @@ class Collector:
         topic = self._image.topics_by_id.get(record.topic_id)
         if topic is None:
             return
-        key, image = (record.topic_id, record.partition_id), topic.partitions[record.partition_id]
+        key = (record.topic_id, record.partition_id)
+        image = topic.partitions[record.partition_id]
         isr_size = self._isr_sizes.pop(key, len(image.replicas))
         if len(image.isr) < len(image.replicas):
             self._isr_sizes[key] = len(image.isr)

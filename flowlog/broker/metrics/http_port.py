@@ -72,6 +72,7 @@ class HttpPort:
         """Report on a server that has started."""
         if self._collector is not None:
             self._collector.close()
+        # At once: other threads read them.
         self._collector, self._bootstrap = Collector(server), server.bootstrap
         if self._has_personal_logins:
             self._as_node = _node_properties(server)

@@ -76,7 +76,8 @@ def _is_provisional(quorum: Quorum) -> bool:
 
 
 async def _find_id(quorum: Quorum, peers: Peers, listed_id: str) -> str:
-    found, addresses = quorum.cluster_id, quorum.addresses
+    found = quorum.cluster_id
+    addresses = quorum.addresses
     for node_id in sorted(addresses.keys() - {quorum.node_id}):
         with suppress(PeerError):
             report = await _ask(peers.at(addresses[node_id]), quorum.me, node_id, listed_id)

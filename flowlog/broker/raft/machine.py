@@ -364,7 +364,8 @@ class RaftMachine:
 
     def _enter(self, role: Role, now_ms: float) -> None:
         self.role = role
-        self._votes, self._refusals = set(), set()
+        self._votes = set()
+        self._refusals = set()
         self._has_fetched = False
         if role in (Role.FOLLOWER, Role.LEADER):
             self.extra_wait_ms = 0.0
@@ -692,7 +693,8 @@ class RaftMachine:
 
     def set_voters(self, voters: VoterList) -> None:
         """Update the voter set after a voters record was appended or truncated."""
-        former, self.voters = self.voters, {voter.node_id: voter for voter in voters.keys}
+        former = self.voters
+        self.voters = {voter.node_id: voter for voter in voters.keys}
         self.voter_list = voters
         for key in self.voters.values():
             listed = Key(key.node_id)

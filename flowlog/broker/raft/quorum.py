@@ -243,7 +243,8 @@ class Quorum:
         self._led_epoch = 0
         # For `is_left_behind`: the oldest reported high watermark that is not on this disk,
         # and when it came.
-        self._commit_offset, self._commit_ms = -1, 0.0
+        self._commit_offset = -1
+        self._commit_ms = 0.0
         self._compared_until_ms = -1.0
         """After this time, the last batch is compared with the leader's before more is appended."""
         self._fetched_high_watermark: int | None = None
@@ -301,7 +302,8 @@ class Quorum:
         if self.is_active:  # A fetch also counts while it waits here.
             return self.machine.majority_fetched_ms() - FETCH_WAIT_MS
         if self._awaited is not None and self._awaited[0] <= self.applied:
-            self._applied_as_of_ms, self._awaited = self._awaited[1], None
+            self._applied_as_of_ms = self._awaited[1]
+            self._awaited = None
         return self._applied_as_of_ms
 
     @property
@@ -312,7 +314,8 @@ class Quorum:
     @property
     def is_majority_stopped(self) -> bool:
         """Whether so many voters refuse connections that the rest can elect no leader."""
-        failures, addresses = self.reachability.failures(), self.addresses
+        failures = self.reachability.failures()
+        addresses = self.addresses
         refusing = [at for at in addresses.values() if at in failures and failures[at].is_refused]
         return 2 * len(refusing) >= len(addresses)
 
@@ -380,7 +383,8 @@ class Quorum:
 
     def progress(self) -> list[ReplicaProgress]:
         """The progress of all voters and observers; a follower knows nothing about other nodes."""
-        machine, now_ms = self.machine, self._clock.now_ms()
+        machine = self.machine
+        now_ms = self._clock.now_ms()
         ahead_ms = now_ms - self._now_ms()
         voters = {
             key.node_id: ReplicaProgress(key.node_id, True, directory_id=key.directory_id)
@@ -403,7 +407,8 @@ class Quorum:
                 others[key.node_id] = row
         if machine.is_leader:
             rows = voters if machine.is_voter else others
-            end_offset, directory_id = self.log.log_end_offset, self.me.directory_id
+            end_offset = self.log.log_end_offset
+            directory_id = self.me.directory_id
             rows[self.node_id] = ReplicaProgress(
                 self.node_id, machine.is_voter, end_offset, now_ms, now_ms, directory_id
             )
@@ -442,7 +447,8 @@ class Quorum:
         )
         if seen != self._seen or machine.next_timer_ms() < self._timer_ms:
             self._seen = seen
-            changed, self._changed = self._changed, asyncio.Event()
+            changed = self._changed
+            self._changed = asyncio.Event()
             changed.set()
 
     # Running
@@ -498,7 +504,8 @@ class Quorum:
         if machine.is_leader and self._led_epoch != machine.epoch:
             self._led_epoch = machine.epoch
             self._write_leader_change()
-        outbox, machine.outbox = machine.outbox, []
+        outbox = machine.outbox
+        machine.outbox = []
         if self._tasks is not None and self.is_running:
             for node_id, message in outbox:
                 for address in self._addresses_of(node_id):
@@ -629,7 +636,8 @@ class Quorum:
                 silent = None
             except PeerError as error:
                 logger.debug("metadata: %s", error)
-                has_all, silent = False, address
+                has_all = False
+                silent = address
                 if isinstance(error, PeerGoneError) and address == leader:
                     self.machine.on_leader_gone(leader_id, self._now_ms())
                     self._settle()
@@ -659,7 +667,9 @@ class Quorum:
 
     async def _fetch(self, peer: Peer) -> bool:
         """Fetch once, from the end of what is on disk; return whether to fetch again immediately."""
-        log, epoch, position = self.log, self.machine.epoch, self._end.end()
+        log = self.log
+        epoch = self.machine.epoch
+        position = self._end.end()
         me = Key(self.node_id, self._directory_id)
         request = fetch_request(self.cluster_id, me, epoch, position, self.machine.high_watermark)
         asked_ms = self._now_ms()
@@ -675,7 +685,8 @@ class Quorum:
         is_good = self.machine.on_fetched(answer, self._now_ms())
         self._settle()
         if is_good and self._commit_offset <= log.recovery_point:
-            self._commit_offset, self._commit_ms = row.high_watermark, self._now_ms()
+            self._commit_offset = row.high_watermark
+            self._commit_ms = self._now_ms()
         if is_good and row.high_watermark >= 0 and self._awaited is None:
             self._awaited = row.high_watermark, asked_ms
         if not is_good or log.log_end_offset != position.offset:
@@ -714,10 +725,8 @@ class Quorum:
         if log.log_start_offset == log.log_end_offset:
             return True
         own = RecordBatchView(log.reader.read(log.log_end_offset - 1, max_bytes=0))
-        me, start = (
-            Key(self.node_id, self._directory_id),
-            Position(own.leader_epoch, own.base_offset),
-        )
+        me = Key(self.node_id, self._directory_id)
+        start = Position(own.leader_epoch, own.base_offset)
         request = fetch_request(self.cluster_id, me, answer.epoch, start, -1)
         response = await self.call_leader(peer, FETCH, FETCH_VERSION, request, timeout_s=REQUEST_S)
         if response.error_code or not response.responses:
@@ -734,7 +743,8 @@ class Quorum:
     async def _fetch_snapshot(self, peer: Peer, snapshot_id: SnapshotId, answer: Answer) -> bool:
         """Fetch the leader's snapshot, because its log starts after the end of this one."""
         self._check_keeps_committed(answer.leader_id, snapshot_id.end_offset)
-        encoded, size = bytearray(), 1
+        encoded = bytearray()
+        size = 1
         while len(encoded) < size:
             request = snapshot_request(
                 self.cluster_id, self.me, snapshot_id, answer.epoch, len(encoded)
@@ -774,7 +784,8 @@ class Quorum:
 
     def _read_voters(self) -> VoterHistory:
         """Read the voters from the newest snapshot and the log after it. Raises StorageError."""
-        history, newest = VoterHistory(map(Key, self._fixed)), self.snapshots.newest
+        history = VoterHistory(map(Key, self._fixed))
+        newest = self.snapshots.newest
         start_offset = 0
         if newest is not None:
             history.begin(newest.end_offset, read_voters(newest, self.snapshots.read(newest)))
@@ -897,7 +908,8 @@ class Quorum:
         """
         if not self.is_active:
             raise KafkaError(ErrorCode.not_controller)
-        epoch, now_ms = self.machine.epoch, self._clock.now_ms()
+        epoch = self.machine.epoch
+        now_ms = self._clock.now_ms()
         values = [Record(None, encode_record(record), timestamp_ms=now_ms) for record in records]
         try:
             end_offset = self._write(build_batch(values))

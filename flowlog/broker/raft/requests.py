@@ -12,7 +12,11 @@ from flowlog.wire import messages
 
 from .machine import BeginEpoch, EndEpoch, Key, Message, Position, Vote
 
-FETCH, VOTE, BEGIN, END, FETCH_SNAPSHOT = 1, 52, 53, 54, 59
+FETCH = 1
+VOTE = 52
+BEGIN = 53
+END = 54
+FETCH_SNAPSHOT = 59
 FETCH_VERSION: Final = 18
 FETCH_BYTES: Final = 1024 * 1024
 FETCH_WAIT_MS: Final = 500

@@ -158,7 +158,8 @@ def _in_batches(entries: Sequence[LogEntry], now_ms: int) -> Iterator[list[Recor
         size += len(entry.key) + len(entry.value or b"")
         if size >= BATCH_BYTES:
             yield records
-            records, size = [], 0
+            records = []
+            size = 0
     if records:
         yield records
 

@@ -155,7 +155,8 @@ def opened(
     try:
         directory = LogManager.open(paths, node_id=int(identities[0]["node.id"]), files=files)
     except DirectoriesError as error:
-        error.hint, error.try_command = error.cluster_hint, ""
+        error.hint = error.cluster_hint
+        error.try_command = ""
         raise
     broker_epoch = -1 if writes else directory.previous_broker_epoch
     is_clean = broker_epoch >= 0  # Otherwise it stays unclean, in case the old quorum returns.
@@ -174,7 +175,8 @@ def opened(
 
 def take_survey(directory: LogManager, settings: dict[str, str], now_ms: int) -> Survey:
     """Raises OSError, and ValueError for a coordinator's record that is malformed."""
-    files, home = directory.files, directory.paths[0]
+    files = directory.files
+    home = directory.paths[0]
     identity = df.read_identity(files, home) or {}
     folder = f"{home}/{names.directory_name(TOPIC_ID, 0)}"
     logs = [log for log in directory.all() if log.topic_id != TOPIC_ID]
@@ -244,11 +246,14 @@ def _read_metadata(files: FileSystem, folder: str, log: PartitionLog | None) -> 
             first = read_snapshot(files, folder, snapshot_id)
             break
     image: MetadataImage = first.image()
-    epoch, voters, written_ms = first.id.epoch, first.voters, first.last_timestamp_ms
+    epoch = first.id.epoch
+    voters = first.voters
+    written_ms = first.last_timestamp_ms
     for batch in _intact_batches(files, folder, listed):
         if batch.base_offset == image.offset:
             replay(image, [batch])
-            epoch, written_ms = max(epoch, batch.leader_epoch), batch.max_timestamp_ms
+            epoch = max(epoch, batch.leader_epoch)
+            written_ms = batch.max_timestamp_ms
             for record in read_control_batch(batch) if batch.is_control else ():
                 if isinstance(record, KRaftVoters):
                     voters = record.voters

@@ -53,7 +53,8 @@ from .last_copy import shared_end
 from .partitions import Followed, Partitions
 from .throttle import Throttle
 
-LIST_OFFSETS, LIST_OFFSETS_VERSION = 2, 11
+LIST_OFFSETS = 2
+LIST_OFFSETS_VERSION = 11
 MAX_WAIT_MS: Final = 500
 MAX_BYTES: Final = 10 * 1024 * 1024
 PARTITION_BYTES: Final = 4 * 1024 * 1024
@@ -65,7 +66,9 @@ SOON_MS: Final = 20
 """The first pause after an error, which doubles: a new leader may not know yet that it leads."""
 STALLED_MS: Final = 3_000
 RECONNECT_S: Final = 0.2
-LATEST, EARLIEST, EARLIEST_LOCAL = -1, -2, -4
+LATEST = -1
+EARLIEST = -2
+EARLIEST_LOCAL = -4
 OUT_OF_RANGE: Final = ErrorCode.offset_out_of_range
 MOVED: Final = ErrorCode.offset_moved_to_tiered_storage
 
@@ -153,7 +156,8 @@ class ReplicaFetcher:
             return
         for session in self._sessions.values():
             session.is_over = True
-        known, self._epochs = self._epochs, {}
+        known = self._epochs
+        self._epochs = {}
         for key, replica in self._partitions.followed.items():
             self._epochs[key] = replica.leader_epoch
             if known.get(key) != replica.leader_epoch:
@@ -243,7 +247,8 @@ class ReplicaFetcher:
         self, peer: Peer, followed: Followed, own: RecordBatchView
     ) -> FetchPartitionResult:
         """The leader's one batch at the offset of `own`. Raises KafkaError or PeerError."""
-        key, epoch = (followed.topic_id, followed.index), followed.leader_epoch
+        key = (followed.topic_id, followed.index)
+        epoch = followed.leader_epoch
         start_offset = followed.log.log_start_offset
         row = (followed.index, epoch, own.base_offset, own.leader_epoch, start_offset, 1)
         request = write_follower_request(
@@ -394,7 +399,8 @@ class ReplicaFetcher:
                 try:
                     with changing(followed.log.name):
                         self.take(followed, row)
-                    followed.backoff_ms, followed.failure = 0, None
+                    followed.backoff_ms = 0
+                    followed.failure = None
                 except (KafkaError, OSError) as error:
                     self._back_off(followed, error)
                 changed.append(followed)
@@ -543,7 +549,8 @@ class ReplicaFetcher:
         assert self.find_remote_part is not None
         try:
             remote = await self.find_remote_part(followed, skipped.stop)
-            log, key = followed.log, (followed.topic_id, followed.index)
+            log = followed.log
+            key = (followed.topic_id, followed.index)
             is_current = self._partitions.followed.get(key) is followed
             if is_current and followed.leader_epoch == epoch and log.log_end_offset in skipped:
                 logger.info(

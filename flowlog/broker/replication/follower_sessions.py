@@ -143,7 +143,8 @@ class FollowerSession:
         """Reduce the rows to what is new for the follower, and remember it as sent."""
         topics: list[FetchTopicResult] = []
         topic_rows: list[FetchPartitionResult] = []
-        active, previous = self.active, None
+        active = self.active
+        previous = None
         for tracked, row in rows:
             offsets = row.high_watermark, row.log_start_offset
             if tracked.partition is None:
@@ -160,7 +161,8 @@ class FollowerSession:
                     continue
                 tracked.sent = offsets
             if (tracked.name, tracked.topic_id) != previous:
-                previous, topic_rows = (tracked.name, tracked.topic_id), []
+                previous = (tracked.name, tracked.topic_id)
+                topic_rows = []
                 topics.append(FetchTopicResult(tracked.name, tracked.topic_id, topic_rows))
             topic_rows.append(row)
         return topics
@@ -171,4 +173,5 @@ class FollowerSession:
             tracked.attach(None)
         self._partitions.clear()
         self.active.clear()
-        self.session_id, self.waiter = NO_SESSION, None
+        self.session_id = NO_SESSION
+        self.waiter = None

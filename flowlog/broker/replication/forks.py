@@ -39,7 +39,8 @@ async def find_fork(log: PartitionLog, fetch_at: FetchAt) -> int | None:
     other = _comparable(last, await fetch_at(last))
     if other is None or other.leader_epoch != last.leader_epoch or not _differ(last, other):
         return None
-    low, high = log.local_start_offset, last.base_offset
+    low = log.local_start_offset
+    high = last.base_offset
     while low < high:
         middle = (low + high) // 2
         own = _batch_at(log, middle)

@@ -27,7 +27,8 @@ from flowlog.wire import messages
 from .last_copy import may_be_acknowledged, proven_committed, shared_end
 from .partitions import Partitions
 
-OFFSET_FOR_LEADER_EPOCH, VERSION = 23, 4
+OFFSET_FOR_LEADER_EPOCH = 23
+VERSION = 4
 AS_CONSUMER: Final = -1
 """A consumer is told where an epoch ends, whether or not its records are damaged."""
 CHECK_S: Final = 0.5
@@ -134,9 +135,9 @@ class HeldLogs:
         while end_offset > held.start_offset:
             epoch = held.epoch_of(end_offset - 1)
             found, leader_end = await self._end_of_epoch(topic, partition, epoch, only_intact)
-            before, end_offset = (
-                end_offset,
-                shared_end(held.epochs, end_offset, leader_epoch=found, leader_end=leader_end),
+            before = end_offset
+            end_offset = shared_end(
+                held.epochs, end_offset, leader_epoch=found, leader_end=leader_end
             )
             if found == epoch or end_offset == before:
                 break

@@ -320,7 +320,8 @@ class Partition:
 
     def _check_verified(self, batch: RecordBatchView, verification: Verification) -> None:
         """Raises KafkaError INVALID_TXN_STATE or OUT_OF_ORDER_SEQUENCE_NUMBER."""
-        producers, producer_id = self.log.producers, batch.producer_id
+        producers = self.log.producers
+        producer_id = batch.producer_id
         if not producers.has_open_transaction(producer_id, batch.producer_epoch):
             is_known = producers.get(producer_id) is not None
             self._verifications.check(batch, verification, is_known=is_known)
@@ -482,7 +483,8 @@ class Partition:
         self._append_waiters.pop(waiter, None)
 
     def _wake_followers(self) -> None:
-        waiters, self._append_waiters = self._append_waiters, {}
+        waiters = self._append_waiters
+        self._append_waiters = {}
         for waiter in waiters:
             waiter.wake()
 
@@ -507,7 +509,8 @@ class Partition:
             if log.producers.transactions.first_unstable_offset is not None:
                 self._advance_with_transactions(end)
                 return
-            before, self.high_watermark = self.high_watermark, end
+            before = self.high_watermark
+            self.high_watermark = end
             if self._waiters:
                 size_bytes = log.segments.size_between(before, end)
                 for waiter in tuple(self._waiters):
@@ -515,7 +518,8 @@ class Partition:
 
     def _advance_with_transactions(self, end_offset: int) -> None:
         """As `_advance_to`, when the last stable offset may trail the high watermark."""
-        before, stable_before = self.high_watermark, self.last_stable_offset
+        before = self.high_watermark
+        stable_before = self.last_stable_offset
         self.high_watermark = end_offset
         self.log.on_high_watermark(end_offset)
         if self._waiters:

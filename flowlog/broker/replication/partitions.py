@@ -178,7 +178,8 @@ class Followed:
         """Discard all records, and continue after those in remote storage."""
         self.close_reader()
         self.log.restart_after(remote, log_start_offset=log_start_offset)
-        self.high_watermark, self.is_copy = remote.end_offset, False
+        self.high_watermark = remote.end_offset
+        self.is_copy = False
 
     def would_skip_offsets(self, records: Buffer) -> bool:
         """Whether compaction has removed records between this log's end and that of `records`."""
@@ -297,7 +298,8 @@ class Partitions:
 
         Raises StorageError, also if there is no room for that: the log is then unchanged.
         """
-        log, keep = followed.log, None
+        log = followed.log
+        keep = None
         _note_high_watermark(followed)
         committed = proven_committed(
             log.checkpointed_high_watermark,
@@ -697,7 +699,8 @@ class Partitions:
         topic = self._image.topic(name)
         if topic is None:  # It is deleted in a moment.
             return
-        config, led = self.log_config(name), self._by_id.get(topic.topic_id, {})
+        config = self.log_config(name)
+        led = self._by_id.get(topic.topic_id, {})
         for image in topic.partitions:
             if (partition := led.get(image.index)) is not None:
                 partition.log.config = config

@@ -76,7 +76,8 @@ class Replicas:
         if partition.partition_epoch <= self.partition_epoch:
             return
         self.partition_epoch = partition.partition_epoch
-        self.isr, self.proposed = frozenset(partition.isr), None
+        self.isr = frozenset(partition.isr)
+        self.proposed = None
         known = self._followers
         self._followers = {
             node: known.get(node) or FollowerState(caught_up_ms=now_ms)
@@ -118,11 +119,9 @@ class Replicas:
         elif end_offset >= follower.leader_end:
             follower.caught_up_ms = max(follower.caught_up_ms, follower.fetched_ms)
         follower.keeps_up = end_offset >= follower.leader_end >= 0
-        follower.end_offset, follower.leader_end, follower.fetched_ms = (
-            end_offset,
-            leader_end,
-            now_ms,
-        )
+        follower.end_offset = end_offset
+        follower.leader_end = leader_end
+        follower.fetched_ms = now_ms
         follower.broker_epoch = broker_epoch
         follower.start_offset = start_offset
 
@@ -188,14 +187,16 @@ class Replicas:
                     self._joining.add(node)
         if wanted == self.isr:
             return None
-        self.proposed, self._is_in_flight = frozenset(wanted), True
+        self.proposed = frozenset(wanted)
+        self._is_in_flight = True
         return self.proposed
 
     def propose_handover(self) -> frozenset[int] | None:
         """The ISR without this leader; None if that is empty or another proposal is pending."""
         if self.proposed is not None or len(self.isr) == 1:
             return None
-        self.proposed, self._is_in_flight = self.isr - {self._me}, True
+        self.proposed = self.isr - {self._me}
+        self._is_in_flight = True
         return self.proposed
 
     def unanswered(self) -> None:

@@ -46,7 +46,8 @@ class Throttle:
 
     def available_bytes(self) -> int:
         """How much may be transferred now; 0 while the bucket is in debt."""
-        rate, now_ms = self._rate(), self._clock.monotonic_ms()
+        rate = self._rate()
+        now_ms = self._clock.monotonic_ms()
         self._used_bytes = max(0, self._used_bytes - rate * (now_ms - self._refilled_ms) / 1000)
         self._refilled_ms = now_ms
         return max(0, int(rate - self._used_bytes))

@@ -120,7 +120,8 @@ class TokenCheck:
 
     async def check(self, token: bytes) -> Step:
         """The token's user and remaining life. Raises RefusedError."""
-        claims, now_ms = await self._verified_claims(token), self._clock.now_ms()
+        claims = await self._verified_claims(token)
+        now_ms = self._clock.now_ms()
         try:
             jwt.JWTClaimsRegistry(
                 now=now_ms // 1000,

@@ -130,7 +130,8 @@ class Login:
     def _is_denied(self) -> bool:
         if self._certified is None:
             return False
-        (subject, user), host = self._certified, self._peer.rpartition(":")[0]
+        subject, user = self._certified
+        host = self._peer.rpartition(":")[0]
         return self.policy.users.locks_out(subject=subject, user=user, host=host)
 
     async def begin(self, mechanism: str, *, takes_bare_messages: bool) -> None:
@@ -143,7 +144,8 @@ class Login:
         if mechanism not in self.policy.exchanges or self._mechanism not in ("", mechanism):
             reason = f"the mechanism {mechanism!r} is not offered"
             raise await self._fail(ErrorCode.unsupported_sasl_mechanism, reason)
-        self._mechanism, self._exchange = mechanism, self.policy.exchanges[mechanism]()
+        self._exchange = self.policy.exchanges[mechanism]()
+        self._mechanism = mechanism
         self.takes_bare_messages = takes_bare_messages
 
     async def authenticate(self, message: bytes) -> tuple[bytes, int]:
@@ -171,7 +173,9 @@ class Login:
         return step.reply, self._begin_session(step)
 
     def _begin_session(self, step: Step) -> int:
-        self._user, self._exchange, self.takes_bare_messages = step.user, None, False
+        self._user = step.user
+        self._exchange = None
+        self.takes_bare_messages = False
         self._timer.cancel()
         self._connection.unlock(f"User:{step.user}")
         limits = (self.policy.reauth_ms[self._mechanism] or None, step.lifetime_ms)

@@ -73,7 +73,8 @@ class LoginPolicy:
             await anyio.sleep(CHECK_S)
 
     def _load_tls(self) -> Tls:
-        settings, name = tls_settings(self.settings), self.settings.name
+        settings = tls_settings(self.settings)
+        name = self.settings.name
         for key, is_missing in (
             ("ssl.keystore.location", not settings.key_store),
             (
@@ -104,8 +105,10 @@ class LoginPolicy:
                     hint=f'add user_NAME="password" to {jaas_key(self.settings, mechanism)}',
                 )
             return partial(PlainExchange, passwords)
-        scram, own = SCRAMS[mechanism], None
-        user, password = options.get("username"), options.get("password")
+        scram = SCRAMS[mechanism]
+        own = None
+        user = options.get("username")
+        password = options.get("password")
         if user and password and self._admits_nodes and mechanism == self._own_mechanism:
             own = credential_of_password(user, scram, password)
         return partial(ScramExchange, ScramUsers(scram, self.users, own))

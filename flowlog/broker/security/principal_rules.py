@@ -21,7 +21,8 @@ class PrincipalRules:
     def __init__(self, text: str) -> None:
         """Raises ConfigError."""
         self._rules: list[tuple[re.Pattern[str], str, str]] = []
-        text, position = text or "DEFAULT", 0
+        text = text or "DEFAULT"
+        position = 0
         while position < len(text):
             found = _RULE.match(text, position)
             if found is None:

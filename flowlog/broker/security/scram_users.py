@@ -78,7 +78,8 @@ def _parse(line: str) -> Credential:
     if rest[:1] + rest[-1:] != "[]" or _FIELD.sub("", rest[1:-1]):
         raise ValueError
     fields = {key: quoted or bare for key, quoted, bare in _FIELD.findall(rest[1:-1])}
-    scram, name = SCRAMS[mechanism], fields.pop("name")
+    scram = SCRAMS[mechanism]
+    name = fields.pop("name")
     iterations = int(fields.pop("iterations", ITERATIONS))
     salt = b64decode(fields.pop("salt", ""), validate=True)
     if not (name and ITERATIONS_MIN <= iterations <= ITERATIONS_MAX and len(fields) == 1):

@@ -44,7 +44,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         self._read_buffer = read_buffer
         self._on_secured = on_secured
         self._on_failure = on_failure
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         # Any: the stubs do not know that `read` with a buffer returns a count.
         self._tls: Any = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._is_secured = False
@@ -97,12 +98,16 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
 
     def _decrypt(self) -> None:
         """Hand over all complete records, even if that pauses reading: the read buffer bounds them."""
-        incoming, protocol = self._incoming, self._protocol
-        read, pending = self._tls.read, self._tls.pending
-        has_more, is_at_eof = bool(incoming.pending), False
+        incoming = self._incoming
+        protocol = self._protocol
+        read = self._tls.read
+        pending = self._tls.pending
+        has_more = bool(incoming.pending)
+        is_at_eof = False
         while has_more and not self._socket.is_closing():
             buffer = protocol.get_buffer(-1)
-            filled, size = 0, len(buffer)
+            filled = 0
+            size = len(buffer)
             try:
                 while has_more and filled < size:
                     count = read(size - filled, buffer[filled:])
@@ -127,7 +132,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def writelines(self, list_of_data: Iterable[Buffer]) -> None:
         if not self._is_secured:
             return
-        encrypted, small = [], bytearray()
+        encrypted = []
+        small = bytearray()
         for data in list_of_data:
             is_small = len(data) < RECORD_BYTES
             if is_small:  # Each write makes a record, with a header and a tag.
@@ -136,7 +142,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
                 encrypted.append(self._encrypt(small))
                 small.clear()
             if not is_small:
-                view, starts = memoryview(data), range(0, len(data), ENCRYPT_BYTES)
+                view = memoryview(data)
+                starts = range(0, len(data), ENCRYPT_BYTES)
                 encrypted += [self._encrypt(view[at : at + ENCRYPT_BYTES]) for at in starts]
         if small:
             encrypted.append(self._encrypt(small))

@@ -153,7 +153,8 @@ class ShareFetch:
         end_offset = live.partition.readable_end(self._settings.isolation_level)
         if offset >= end_offset or not live.can_acquire(self._settings.limits):
             return 0
-        log, remote = live.partition.log, self._service.remote
+        log = live.partition.log
+        remote = self._service.remote
         if remote is None or not log.log_start_offset <= offset < log.local_start_offset:
             return max(log.segments.size_between(offset, end_offset), 1)
         found = remote.read(log, offset, end_offset=end_offset, max_bytes=0, min_one_batch=False)
@@ -163,7 +164,8 @@ class ShareFetch:
         return self._wanted.min_bytes  # A backlog: no use in waiting for new records.
 
     async def _wait(self, snapshot: _Snapshot, timeout_ms: int) -> None:
-        partitions, missing_bytes = snapshot.live, self._wanted.min_bytes - snapshot.size_bytes
+        partitions = snapshot.live
+        missing_bytes = self._wanted.min_bytes - snapshot.size_bytes
         waiter = FetchWaiter(
             missing_bytes, reads_committed=self._settings.isolation_level == READ_COMMITTED
         )
@@ -184,7 +186,8 @@ class ShareFetch:
     async def _take(self, snapshot: _Snapshot) -> list[SharedRecords]:
         """Read and acquire, partition by partition, within the request's overall limits."""
         rows: list[SharedRecords] = []
-        left_bytes, left_records = self._wanted.max_bytes, self._wanted.max_records
+        left_bytes = self._wanted.max_bytes
+        left_records = self._wanted.max_records
         for live in snapshot.live:
             if left_records <= 0 or left_bytes <= 0 or self._must_end:
                 break

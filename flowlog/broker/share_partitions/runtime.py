@@ -54,8 +54,10 @@ class ReadRecords(NamedTuple):
 
     def slice(self, acquired: Sequence[Acquired]) -> memoryview:
         """The batches from the first to the last of the records that were acquired."""
-        first, last = acquired[0].first_offset, acquired[-1].last_offset
-        start, end = 0, len(self.records)
+        first = acquired[0].first_offset
+        last = acquired[-1].last_offset
+        start = 0
+        end = len(self.records)
         for place in self.places:
             if place.last_offset < first:
                 start = place.position
@@ -87,7 +89,8 @@ def read(
     end_offset = partition.readable_end(isolation_level)
     if start_offset >= end_offset:
         return None
-    log, offset = partition.log, start_offset
+    log = partition.log
+    offset = start_offset
     if remote is not None and log.log_start_offset <= offset < log.local_start_offset:
         found = remote.read(
             log,
@@ -125,7 +128,8 @@ def interpret(
     records: bytes, start_offset: int, aborted: Sequence[AbortedTransaction] = ()
 ) -> ReadRecords:
     """Find the deliverable batches for a group that reads from `start_offset` on."""
-    places, extents = [], []
+    places = []
+    extents = []
     end_offset = start_offset
     for batch in iter_batches(records):
         end_offset = batch.next_offset

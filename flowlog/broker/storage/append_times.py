@@ -85,7 +85,9 @@ class AppendTimes:
 
     def _thin(self, now_ms: int) -> None:
         samples = zip(self.offsets, self.times_ms, self.late, strict=True)
-        self.offsets, self.times_ms, self.late = array("q"), array("q"), bytearray()
+        self.offsets = array("q")
+        self.times_ms = array("q")
+        self.late = bytearray()
         kept_ms = -1
         for offset, time_ms, is_late in samples:
             span_bits = ((now_ms - time_ms) >> AGE_BITS + 1).bit_length()

@@ -70,9 +70,11 @@ class AppendTimesFile:
         self._written = self._read()
         rows = {(row.topic_id, row.partition, row.log_id): row for row in self._written}
         for log in logs:
-            times, known_to = log.append_times, 0
+            times = log.append_times
+            known_to = 0
             if row := rows.get((log.topic_id.bytes, log.partition, log.log_id)):
-                times.offsets, times.times_ms = _swapped(row.offsets), _swapped(row.times_ms)
+                times.offsets = _swapped(row.offsets)
+                times.times_ms = _swapped(row.times_ms)
                 times.late = bytearray(row.late)
                 known_to = min(row.end_offset, log.log_end_offset)
                 times.truncate(known_to)
@@ -82,7 +84,8 @@ class AppendTimesFile:
 
     def begin_write(self, logs: Iterable[PartitionLog]) -> Callable[[], None]:
         """Capture the samples. Return a function that writes them, on any thread."""
-        before, self._captured = self._captured, {}
+        before = self._captured
+        self._captured = {}
         for log in logs:
             if log.append_times.offsets:
                 state = log.log_id, log.log_end_offset, log.append_times.tick

@@ -290,7 +290,8 @@ def _read_rows(files: FileSystem, path: str, *, fields: int) -> Sequence[Sequenc
 
 def rename_to_stray(files: FileSystem, directory: str, key: LogKey) -> str:
     """Rename a partition's folder to a stray name and return the new path. Raises OSError."""
-    name, attempt = directory_name(*key), 0
+    name = directory_name(*key)
+    attempt = 0
     while files.exists(aside := f"{directory}/{stray_name(name, attempt)}"):
         attempt += 1
     files.rename(f"{directory}/{name}", aside)
@@ -304,7 +305,8 @@ def last_written_ms(files: FileSystem, directory: str) -> int:
     Taken from the newest checkpoint or clean marker. A broker that was killed in its first minute
     left neither: then it is the newest of the other files and partitions' folders.
     """
-    first, others = {*CHECKPOINTS, CLEAN_MARKER}, {META_PROPERTIES, DIRECTORY_IDS, PLACES}
+    first = {*CHECKPOINTS, CLEAN_MARKER}
+    others = {META_PROPERTIES, DIRECTORY_IDS, PLACES}
     entries = files.list_dir(directory)
     return max((entry.modified_ms for entry in entries if entry.name in first), default=0) or max(
         (
@@ -471,7 +473,8 @@ class LogCheckpoints:
         }
         watermarks = {key: log.checkpointed_high_watermark for key, log in logs.items()}
         for key, row in self._not_served(logs):
-            points[key], watermarks[key] = row.recovery_point, row.high_watermark
+            points[key] = row.recovery_point
+            watermarks[key] = row.high_watermark
             if row.log_start_offset:
                 starts[key] = row.log_start_offset
         return {RECOVERY_POINTS: points, LOG_STARTS: starts, HIGH_WATERMARKS: watermarks}

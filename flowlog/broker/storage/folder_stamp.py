@@ -19,7 +19,8 @@ from flowlog.base.logs import RARELY
 from flowlog.broker.storage.files.file_system import FileSystem, read_file, replace_file
 from flowlog.broker.storage.files.names import FOLDER_STAMP
 
-FIRST, SECOND = f"{FOLDER_STAMP}.0", f"{FOLDER_STAMP}.1"
+FIRST = f"{FOLDER_STAMP}.0"
+SECOND = f"{FOLDER_STAMP}.1"
 RENEW_S: Final = 10.0
 
 logger = logging.getLogger(__name__)

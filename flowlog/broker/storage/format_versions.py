@@ -107,7 +107,8 @@ def _newer_version(files: FileSystem, path: str, kind: str) -> int | None:
     if kind == names.PRODUCER_SNAPSHOT:
         version = int.from_bytes(_head(files, path, 2), "big")
         if producer_snapshots.VERSION < version < 16:
-            data, end = read_file(files, path), producer_snapshots.CRC_END
+            data = read_file(files, path)
+            end = producer_snapshots.CRC_END
             return version if data[2:end] == crc32c(data[end:]).to_bytes(4, "big") else None
     return None
 

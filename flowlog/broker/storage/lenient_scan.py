@@ -99,7 +99,8 @@ class _Chunks:
         """Up to `size` bytes, at most a chunk, from `position`; fewer only where the file ends."""
         at = position - self._start
         if not 0 <= at <= len(self._chunk) - size:
-            self._start, at = position, 0
+            self._start = position
+            at = 0
             self._chunk = self._file.pread(CHUNK_BYTES, position)
         return memoryview(self._chunk)[at : at + size]
 

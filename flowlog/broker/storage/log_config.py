@@ -11,7 +11,9 @@ from flowlog.records.validation import BatchLimits, RecordRules
 DAY_MS = 24 * 60 * 60 * 1000
 UNLIMITED = 2**63 - 1
 AS_RETENTION = -2
-USUAL_GZIP_LEVEL, USUAL_LZ4_LEVEL, USUAL_ZSTD_LEVEL = -1, 9, 3
+USUAL_GZIP_LEVEL = -1
+USUAL_LZ4_LEVEL = 9
+USUAL_ZSTD_LEVEL = 3
 ZSTD_LEVEL_MAX = 19
 """Higher levels take a window above 8 MiB, which RFC 8878 allows a consumer to refuse."""
 
@@ -62,7 +64,8 @@ class LogConfig:
     @cached_property
     def local(self) -> LogConfig:
         """These settings with the retention of a tiered log's local part."""
-        time_ms, size_bytes = self.local_retention_ms, self.local_retention_bytes
+        time_ms = self.local_retention_ms
+        size_bytes = self.local_retention_bytes
         return replace(
             self,
             cleanup_policy=frozenset({"delete"}),

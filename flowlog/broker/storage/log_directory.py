@@ -426,7 +426,8 @@ class LogDirectory:
         Raises StorageError: the log is as it was.
         """
         key = topic_id, partition
-        log, damaged = self._logs.get(key), self.damaged.get(key)
+        log = self._logs.get(key)
+        damaged = self.damaged.get(key)
         assert log is not None or damaged is not None, key
         try:
             aside = df.rename_to_stray(self.files, self.path, key)
@@ -575,7 +576,8 @@ class LogDirectory:
         )
         try:
             if (identity.topic_id, identity.partition) != key:
-                owner, identity = identity, _unnamed(key)
+                owner = identity
+                identity = _unnamed(key)
                 what = f"it is the folder of partition {owner.partition} of {owner.topic}"
                 raise DamagedLogError(path, f"{what}, under another name")
             with _links_named(path):

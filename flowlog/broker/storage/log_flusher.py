@@ -221,13 +221,16 @@ class LogFlusher:
         except OSError as error:
             job.release()
             raise log.errors.translate("flush", error) from error
-        job.sealed, self._sealed = self._sealed, []
-        job.extra_paths, self._extra_paths = self._extra_paths, []
+        job.sealed = self._sealed
+        self._sealed = []
+        job.extra_paths = self._extra_paths
+        self._extra_paths = []
         self._names_changed = self._is_new = False
         return job
 
     def _collect(self, job: FlushJob, active: LogSegment, *, with_active: bool) -> None:
-        directory, epochs = self._log.directory, self._log.epochs
+        directory = self._log.directory
+        epochs = self._log.epochs
         for number, segment in enumerate(self._sealed):
             if number < PINNED_MAX:
                 job.pin(segment.log)

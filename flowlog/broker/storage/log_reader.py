@@ -110,7 +110,8 @@ class LogReader:
 
         It may return fewer batches, as a list, if they are still in memory.
         """
-        log, segment = self._log, self._segments.active
+        log = self._log
+        segment = self._segments.active
         is_readable = not log.is_closed and self._environment.health.failure is None
         if is_readable and start_offset >= log.log_start_offset:
             position, size_bytes = segment.recent.extent_from(start_offset)
@@ -245,7 +246,8 @@ class LogReader:
         """
         if not any(segment is check.segment for segment in self._segments):
             return  # Retention or compaction removed it while an earlier check ran.
-        log, survey = check.segment.log, SegmentSurvey(check.segment)
+        log = check.segment.log
+        survey = SegmentSurvey(check.segment)
         try:
             file = log.pin()
             try:
@@ -570,11 +572,13 @@ def _find_latest(
     readable = [segment for segment in segments if segment.next_offset > log_start_offset]
     cut = _cut_batch(readable[0], log_start_offset) if readable else None
     start_offset = log_start_offset if cut is None else cut.header.next_offset
-    latest_ms, latest = NO_TIMESTAMP, None
+    latest_ms = NO_TIMESTAMP
+    latest = None
     for segment in readable:
         largest_ms = _largest_from(segment, start_offset)
         if largest_ms > latest_ms:
-            latest_ms, latest = largest_ms, segment
+            latest_ms = largest_ms
+            latest = segment
     found = None
     if cut is not None and cut.header.max_timestamp_ms >= latest_ms:
         found = _find_in_batch(readable[0], cut, None, log_start_offset, max_decompressed_bytes)

@@ -167,8 +167,10 @@ class PartitionLog:
         """`clean_end_offset`: where the files on disk say the log ends after a clean stop."""
         self.directory = directory
         self.config = config
-        self.topic, self.topic_id = identity.topic, identity.topic_id
-        self.partition, self.log_id = identity.partition, identity.log_id
+        self.topic = identity.topic
+        self.topic_id = identity.topic_id
+        self.partition = identity.partition
+        self.log_id = identity.log_id
         self.name = f"{identity.topic}-{identity.partition}"
         """For people and log lines."""
         self.segments = segments
@@ -274,7 +276,8 @@ class PartitionLog:
         Raises OSError.
         """
         segment = self.segments.active
-        file, path = segment.log.descriptor, segment.log.path
+        file = segment.log.descriptor
+        path = segment.log.path
         if file is None or self.is_closed or self._health.failure is not None:
             return
         if file.is_at(path) and file.size_bytes() >= segment.size_bytes:
@@ -373,7 +376,8 @@ class PartitionLog:
         """
         self.check_open()
         self._health.check()
-        config, end_offset = self.config, self.log_end_offset
+        config = self.config
+        end_offset = self.log_end_offset
         base_offsets: list[int | None] = []
         accepted: list[RecordBatchView] = []
         buffers: list[Buffer] = []
@@ -561,7 +565,8 @@ class PartitionLog:
 
         Or several, if they `_fit_in_segment`. `buffers` have the bytes of them all.
         """
-        config, first = self.config, batches[0]
+        config = self.config
+        first = batches[0]
         last_offset = first.base_offset + first.last_offset_delta
         segment = self.segments.active
         file = segment.log.descriptor
@@ -746,10 +751,12 @@ class PartitionLog:
             return Cut(0, 0, offset)
         index = self.segments.floor_index(offset)
         segment = self.segments[index]
-        position, end_offset = segment.size_bytes, offset
+        position = segment.size_bytes
+        end_offset = offset
         first_gone = find_batch(segment, offset)
         if first_gone is not None:
-            position, end_offset = first_gone.position, min(offset, first_gone.header.base_offset)
+            position = first_gone.position
+            end_offset = min(offset, first_gone.header.base_offset)
         return Cut(index, position, end_offset)
 
     def _keep_and_cut(self, cut: Cut, keep: Keep | None) -> None:
@@ -805,10 +812,8 @@ class PartitionLog:
         self._clean_end_offset = NEVER_CLEAN
         self.epochs.truncate_from_end(end_offset)
         self.append_times.truncate(end_offset)
-        before, self.producers = (
-            self.producers,
-            rebuild_producers(self.snapshots, self.segments, now_ms=self.last_used_ms),
-        )
+        before = self.producers
+        self.producers = rebuild_producers(self.snapshots, self.segments, now_ms=self.last_used_ms)
         self.producers.transactions.adopt_ended(before.transactions, end_offset=end_offset)
         self.segments.active.log.sync()
         self._write_epochs()
@@ -837,7 +842,8 @@ class PartitionLog:
 
         One rename moves the log's end. A crash before it leaves an empty log at its start.
         """
-        files, offset = self.environment.files, remote.end_offset
+        files = self.environment.files
+        offset = remote.end_offset
         self.truncate_fully_and_start_at(log_start_offset)
         try:
             self._mark_tiered(True)
@@ -873,7 +879,8 @@ class PartitionLog:
         """
         if is_tiered == self.is_tiered:
             return
-        files, mark = self.environment.files, f"{self.directory}/{REMOTE_PART}"
+        files = self.environment.files
+        mark = f"{self.directory}/{REMOTE_PART}"
         self.is_tiered = is_tiered
         try:
             if is_tiered:

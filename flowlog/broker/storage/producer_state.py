@@ -212,7 +212,8 @@ class ProducerStateTable:
         entry = self._entries.get(batch.producer_id)
         if entry is None:
             return None
-        epoch, base_sequence = batch.producer_epoch, batch.base_sequence
+        epoch = batch.producer_epoch
+        base_sequence = batch.base_sequence
         if base_sequence == NO_SEQUENCE and epoch >= entry.epoch:
             pass  # A coordinator writes a producer's offsets without sequence numbers.
         elif epoch == entry.epoch:

@@ -319,7 +319,8 @@ def check_in_thread(batches: Buffer, *, max_decompressed_bytes: int) -> None:
 def _find(
     batch: RecordBatchView, chunks: Iterable[Buffer], timestamp_ms: int | None, start_offset: int
 ) -> TimestampOffset | None:
-    latest, latest_ms = None, NO_TIMESTAMP
+    latest = None
+    latest_ms = NO_TIMESTAMP
     try:
         for timestamp_delta, offset_delta, _ in scan_records(chunks, batch.record_count):
             if not 0 <= offset_delta <= batch.last_offset_delta:

@@ -236,7 +236,8 @@ class LogRecovery:
             raise self._damaged(error) from error
         logger.warning("storage.recovery: %s is longer than it was at shutdown", self._directory)
         self._is_clean = self._was_closed = False
-        self._closed_at, self._closed = 0, ""
+        self._closed_at = 0
+        self._closed = ""
 
     def _find_lost(self, names: dict[str, DirEntry]) -> LostSegments:
         try:
@@ -472,7 +473,8 @@ class LogRecovery:
         An unflushed torn tail is truncated. If damage remains, new offsets continue after the log's
         previous end. `spare`: an existing empty segment.
         """
-        segment, end_offset = scan.segment, scan.segment.next_offset
+        segment = scan.segment
+        end_offset = scan.segment.next_offset
         spare_offset = -1 if spare is None else spare.base_offset
         if segment.lost_bytes and end_offset < spare_offset:
             end_offset = spare_offset
@@ -489,7 +491,8 @@ class LogRecovery:
         removes_files = segment.transactions.has_any
         if spare is not None and not is_followed:
             spare.remove()
-            spare, removes_files = None, True
+            spare = None
+            removes_files = True
         if not segment.damaged and not is_followed:
             segment.transactions.clear()
             if removes_files:
@@ -513,7 +516,8 @@ class LogRecovery:
 
     def _cut_tail(self, scan: SegmentScan) -> None:
         segment = scan.segment
-        position, size_bytes = segment.size_bytes, scan.size_bytes
+        position = segment.size_bytes
+        size_bytes = scan.size_bytes
         logger.warning(
             "storage.recovery: %s is truncated at position %d of %d: %s",
             segment.log.path,

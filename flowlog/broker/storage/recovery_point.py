@@ -81,7 +81,8 @@ class RecoveryPoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return table
 
     def scan_start(self) -> ScanStart:
-        offsets, times = OffsetIndex(self.base_offset), TimeIndex(self.base_offset)
+        offsets = OffsetIndex(self.base_offset)
+        times = TimeIndex(self.base_offset)
         for values, data in zip(_arrays(offsets, times), self.indexes, strict=True):
             values.frombytes(data)
             if sys.byteorder == "big":
@@ -124,8 +125,10 @@ class RecoveryPointFile:
         if crc32c(body) == int.from_bytes(data[:CHECKSUM_BYTES]):
             with suppress(msgspec.DecodeError):
                 point = msgspec.msgpack.decode(body, type=RecoveryPoint)
-                self._base_offset, self._end_offset = point.base_offset, point.end_offset
-                self._position, self._file_bytes = point.size_bytes, len(data)
+                self._base_offset = point.base_offset
+                self._end_offset = point.end_offset
+                self._position = point.size_bytes
+                self._file_bytes = len(data)
                 return point
         logger.warning("storage.recovery: %s cannot be read, and is ignored", self._path)
         self._remove()
@@ -188,8 +191,10 @@ class RecoveryPointFile:
             return
         assert point.end_offset <= log.recovery_point, (log, point)
         self._files.rename(f"{self._path}.tmp", self._path)
-        self._base_offset, self._end_offset = point.segment.base_offset, point.end_offset
-        self._position, self._file_bytes = point.size_bytes, point.file_bytes
+        self._base_offset = point.segment.base_offset
+        self._end_offset = point.end_offset
+        self._position = point.size_bytes
+        self._file_bytes = point.file_bytes
 
     def tidy(self) -> None:
         """Remove what `write` wrote, unless it was published."""

@@ -85,12 +85,17 @@ class WrittenLogs:
         for copy in copies:
             age, rows = self._read(copy)
             if rows and age > latest:
-                latest, self.found, self.is_older_copy = age, rows, True
+                latest = age
+                self.found = rows
+                self.is_older_copy = True
         self.given_up: dict[LogKey, WrittenLog] = {}
         """The logs' recorded state, when `is_trusted` is False and it is not enforced."""
         if not is_trusted:
-            self.given_up, self.found, self.is_older_copy = self.found, {}, False
-        self._start, self._beginning = latest.start + 1, 0
+            self.given_up = self.found
+            self.found = {}
+            self.is_older_copy = False
+        self._start = latest.start + 1
+        self._beginning = 0
 
     def _read(self, path: str) -> tuple[_Age, dict[LogKey, WrittenLog]]:
         rows: dict[LogKey, WrittenLog] = {}
@@ -159,7 +164,8 @@ class WrittenLogs:
             self._write(f"{noted[2]} 0 {NOTHING}\n".encode())
 
     def _note(self, log: PartitionLog) -> str:
-        end_offset, last_base = log.log_end_offset, log.segments.active.base_offset
+        end_offset = log.log_end_offset
+        last_base = log.segments.active.base_offset
         before = self._noted.get(log)
         start = _start(log.topic_id, log.partition) if before is None else before[2]
         self._noted[log] = end_offset, last_base, start

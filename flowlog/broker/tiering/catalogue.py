@@ -78,7 +78,8 @@ class Catalogue:
 
     async def read_page(self, page: Page) -> tuple[Entry, ...]:
         """Read a page's entries. An operator discards set-aside ones by deleting their page."""
-        store, entries = self._remote.store, self._pages.pop(page.path, None)
+        store = self._remote.store
+        entries = self._pages.pop(page.path, None)
         if entries is None:
             content = await self._remote.call(store.read_durable, page.path)
             if content is None and page.path.endswith(ASIDE):
@@ -110,7 +111,8 @@ class Catalogue:
             return await self._find_in(await self.refresh(), offset)
 
     async def _find_in(self, head: Head, offset: int) -> Entry:
-        entries, local = await self.entries_around(head, offset), self.local
+        entries = await self.entries_around(head, offset)
+        local = self.local
         for entry in entries:
             if entry.start_offset <= offset < entry.end_offset:
                 last_offset = min(entry.end_offset, local.local_start_offset) - 1
@@ -126,7 +128,8 @@ class Catalogue:
         self, start_offset: int, min_timestamp_ms: int = NO_TIMESTAMP
     ) -> AsyncIterator[Entry]:
         """The entries from an offset up to the local start that have this timestamp or a later one."""
-        log, offset = self.log, start_offset
+        log = self.log
+        offset = start_offset
         while (offset := max(offset, log.log_start_offset)) < log.local_start_offset:
             before = offset
             for part in (await self._loaded()).parts:

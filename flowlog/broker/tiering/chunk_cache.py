@@ -67,7 +67,8 @@ class ChunkCache:
         self.touch(chunk, now_ms)
         if chunk.is_read and not chunk.is_left:
             return False
-        chunk.is_read, chunk.is_left = True, False
+        chunk.is_read = True
+        chunk.is_left = False
         if (before := self.find(chunk.log, chunk.start_offset - 1)) is not None:
             before.is_left = before.is_read
         return True

@@ -149,9 +149,11 @@ def reconcile(
     other copy. `producers`: the snapshot at its local start.
     """
     count = shared_count(entries, log)
-    kept, aside = list(entries[:count]), [*aside, *entries[count:]]
+    kept = list(entries[:count])
+    aside = [*aside, *entries[count:]]
     floor = max(log.start_offset, kept[-1].end_offset if kept else 0)
-    offset, returning = log.local_start_offset, list[Entry]()
+    offset = log.local_start_offset
+    returning = list[Entry]()
     for entry in sorted(aside, key=lambda segment: -segment.start_offset):
         start_offset = max(entry.start_offset, floor)
         if start_offset < offset <= entry.end_offset and log.agrees_at(entry, offset - 1):

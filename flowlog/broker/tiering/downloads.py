@@ -54,8 +54,11 @@ class Downloads:
     ) -> None:
         self.catalogue = catalogue
         self.downloaded_bytes = 0
-        self._store, self._clock, self._threads = store, clock, threads
-        self._index_bytes, self._index_bytes_max = 0, cache_bytes // 4
+        self._store = store
+        self._clock = clock
+        self._threads = threads
+        self._index_bytes = 0
+        self._index_bytes_max = cache_bytes // 4
         self._indexes: OrderedDict[str, SegmentIndex] = OrderedDict()
         self._chunks = ChunkCache(cache_bytes - self._index_bytes_max)
         self._tasks: dict[object, asyncio.Task[Any]] = {}
@@ -150,7 +153,8 @@ class Downloads:
         """
         share_bytes = self._chunks.share_bytes(self._clock.monotonic_ms())
         ahead_bytes = min(GROWTH * (chunk.ahead_bytes or BLOCK_BYTES), AHEAD_BYTES_MAX, share_bytes)
-        offset, left_bytes = chunk.end_offset, ahead_bytes
+        offset = chunk.end_offset
+        left_bytes = ahead_bytes
         with anyio.move_on_after(TIMEOUT_S):
             end_offset = await self._request_indexes(log, offset, ahead_bytes)
             while offset < min(end_offset, log.local_start_offset) and left_bytes >= BLOCK_BYTES:
@@ -158,7 +162,8 @@ class Downloads:
                 if found is None:
                     return
                 self._chunks.touch(found, self._clock.monotonic_ms())
-                offset, left_bytes = found.end_offset, left_bytes - found.size_bytes
+                offset = found.end_offset
+                left_bytes -= found.size_bytes
 
     async def _request_indexes(self, log: PartitionLog, offset: int, size_bytes: int) -> int:
         """Start on the indexes for so many bytes after this segment. Returns where they end."""
@@ -167,7 +172,8 @@ class Downloads:
             if entry.stem not in self._indexes:
                 self.start(entry.stem, self._download_index, entry.stem)
             size_bytes -= entry.size_bytes if count else 0
-            offset, count = entry.end_offset, count + 1
+            offset = entry.end_offset
+            count += 1
             if size_bytes <= 0 or count == AHEAD_SEGMENTS_MAX:
                 break
         return offset
@@ -183,7 +189,8 @@ class Downloads:
         if (chunk := self._find(log, offset)) is not None:
             return chunk
         numbers = index.blocks_between(offset, end_offset, min(ahead_bytes // 2, REQUEST_BYTES_MAX))
-        before, last = index.block(numbers.start - 1), index.block(numbers.stop - 1)
+        before = index.block(numbers.start - 1)
+        last = index.block(numbers.stop - 1)
         if numbers.stop < index.block_count:  # Compaction may have left a gap after the last one.
             end_offset = min(end_offset, last.next_offset)
         start_offset = min(offset, max(entry.start_offset, before.next_offset))

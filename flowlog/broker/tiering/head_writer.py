@@ -46,8 +46,10 @@ class HeadWriter:
         self.damage: DamagedObjectError | None = None
         """What the last sweep has missed."""
         self.sweeps = SweepTimer(remote.interval_s)
-        self._partition, self._leader_epoch = partition, partition.leader_epoch
-        self._catalogue, self._remote = catalogue, remote
+        self._partition = partition
+        self._leader_epoch = partition.leader_epoch
+        self._catalogue = catalogue
+        self._remote = remote
         self._version: str | None = None
 
     def check_leading(self) -> None:
@@ -92,7 +94,8 @@ class HeadWriter:
                 f" {head.writer[1]}, but this broker leads in epoch {self._leader_epoch}",
                 hint="if this lasts, the metadata went back: each change of leader raises the epoch",
             )
-        self.head, local = replace(head, writer=writer), self._catalogue.local
+        self.head = replace(head, writer=writer)
+        local = self._catalogue.local
         diverges = head.entries and not local.continues(head.entries[-1])
         falls_short = max(head.end_offset, local.start_offset) < local.local_start_offset
         if self._partition.log.config.drops_remote_part:
@@ -103,7 +106,8 @@ class HeadWriter:
             await self._write()
 
     async def _reconcile(self) -> None:
-        head, log = self.head, self._partition.log
+        head = self.head
+        log = self._partition.log
         entries = [*await self._read_all(head.pages), *head.entries]
         aside = await self._read_all(head.aside)
         self.check_leading()
@@ -151,7 +155,8 @@ class HeadWriter:
             return False
         await self._remote.check_owner()
         await self._remote.directories.keep_log_start(self._partition.log)
-        rest, deleted_below = oldest[len(gone) :], max(head.deleted_below, log_start_offset)
+        rest = oldest[len(gone) :]
+        deleted_below = max(head.deleted_below, log_start_offset)
         if head.pages:
             first = (await self._write_page(rest, PAGE),) if rest else ()
             await self._write(pages=first + head.pages[1:], deleted_below=deleted_below)
@@ -174,9 +179,11 @@ class HeadWriter:
     async def sweep(self) -> None:
         """Delete what failed, fenced and interrupted work has left, and notice lost objects."""
         self.sweeps.note_sweep()
-        head, listed = self.head, await self._remote.paths_in(self._catalogue.folder)
+        head = self.head
+        listed = await self._remote.paths_in(self._catalogue.folder)
         named = _objects_of(head.entries) | {self._catalogue.head_path}
-        unused, lost = listed - named, named - listed
+        unused = listed - named
+        lost = named - listed
         for page in (*head.pages, *head.aside):
             named = _objects_of(await self._catalogue.read_page(page))
             unused -= named | {page.path}
@@ -200,12 +207,14 @@ class HeadWriter:
             head = replace(head, pages=(*head.pages, page), entries=head.entries[PAGE_ENTRIES:])
         self.check_leading()
         self.is_claimed = False
-        store, path = self._remote.store, self._catalogue.head_path
+        store = self._remote.store
+        path = self._catalogue.head_path
         version = await self._remote.call(store.replace, path, seal(head), self._version)
         if version is None:
             raise ObjectStoreError(f"{store.name}/{path} was changed by another write")
         self.head = self._catalogue.head = head
-        self._version, self.is_claimed = version, True
+        self._version = version
+        self.is_claimed = True
 
     async def _write_page(self, entries: Sequence[Entry], ending: str) -> Page:
         path = self.new_stem(entries[0].start_offset, entries[-1].end_offset) + ending

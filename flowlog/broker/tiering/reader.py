@@ -153,7 +153,8 @@ class RemoteReader:
     ) -> TimestampOffset | None:
         """As `LogReader.look_up_timestamp`, in both tiers. The caller sets a timeout."""
         while True:
-            start_offset, local_offset = log.log_start_offset, log.local_start_offset
+            start_offset = log.log_start_offset
+            local_offset = log.local_start_offset
             found = await log.reader.look_up_timestamp(timestamp_ms)
             if local_offset != log.local_start_offset:
                 continue
@@ -203,7 +204,8 @@ class RemoteReader:
         latest = local
         while low_ms <= high_ms:
             if found := await self._first_at(log, tried_ms, log.log_start_offset):
-                latest, low_ms = found, found.timestamp_ms + 1
+                latest = found
+                low_ms = found.timestamp_ms + 1
             else:
                 high_ms = tried_ms - 1
             tried_ms = (low_ms + high_ms) // 2
@@ -238,7 +240,9 @@ class _Batches:
         self.offset = offset
         self.parts: list[memoryview] = []
         self.is_full = False
-        self._start_offset, self._room_bytes, self._min_one_batch = offset, max_bytes, min_one_batch
+        self._start_offset = offset
+        self._room_bytes = max_bytes
+        self._min_one_batch = min_one_batch
         self._aborted: dict[AbortedTransaction, None] = {}
         self._empty: list[memoryview] = []
 
@@ -278,7 +282,8 @@ class _Batches:
             elif batch.size_bytes <= self._room_bytes or (self._min_one_batch and not self.parts):
                 self._take(batch.encoded, batch.next_offset)
             else:
-                self.is_full, self._empty = True, []
+                self.is_full = True
+                self._empty = []
                 return
 
     def _take(self, data: memoryview, next_offset: int) -> None:

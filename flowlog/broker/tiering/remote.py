@@ -52,18 +52,21 @@ class Remote:
     ) -> None:
         self.store = store
         self.directories = directories
-        self._image, self._backups = image, backups
+        self._image = image
+        self._backups = backups
         first_check_s = config.integer("log.retention.check.interval.ms") / 1000
         self._expires_from_s = anyio.current_time() + first_check_s
         self.counters = Counters()
         self.interval_s = config.integer("remote.log.manager.task.interval.ms") / 1000
         self.owner: Owner | None = None
         """None until the prefix was seen to be this cluster's."""
-        self._keeps_conditions, self._checking = False, asyncio.Lock()
+        self._keeps_conditions = False
+        self._checking = asyncio.Lock()
         self.call = StoreThreads(REQUEST_THREADS).run
         """Runs small requests in threads of their own, so they never queue behind uploads."""
         count = config.integer("remote.log.manager.copier.thread.pool.size")
-        self._copiers, self._turns = StoreThreads(count), asyncio.Semaphore(count)
+        self._copiers = StoreThreads(count)
+        self._turns = asyncio.Semaphore(count)
         self._rate = config.integer("remote.log.manager.copy.max.bytes.per.second")
         self._next_upload_s = 0.0
 

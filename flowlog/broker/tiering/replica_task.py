@@ -80,10 +80,14 @@ class ReplicaTask:
         group_commit: GroupCommit,
         expiry_ms: Callable[[], int],
     ) -> None:
-        self.replica, self.leader_epoch = replica, replica.leader_epoch
+        self.replica = replica
+        self.leader_epoch = replica.leader_epoch
         self.scope = anyio.CancelScope()
-        self._log, self._catalogue, self._remote = replica.log, catalogue, remote
-        self._group_commit, self._expiry_ms = group_commit, expiry_ms
+        self._log = replica.log
+        self._catalogue = catalogue
+        self._remote = remote
+        self._group_commit = group_commit
+        self._expiry_ms = expiry_ms
         self._backoff = Backoff(min(TICK_S, remote.interval_s), remote.interval_s)
         self._problem = self._damage = ""
         self._next_roll_s = self._next_read_s = self._read_pause_s = 0.0
@@ -98,7 +102,8 @@ class ReplicaTask:
     async def _work(self) -> None:
         failure_count = 0
         while True:
-            has_more, problem = False, ""
+            has_more = False
+            problem = ""
             self._note_pending()
             for duty in self._duties():
                 try:
@@ -114,7 +119,8 @@ class ReplicaTask:
             await anyio.sleep(0 if has_more else self._backoff.pause(failure_count or 1))
 
     def status(self) -> TierStatus:
-        head, pending = self._catalogue.head or Head(), self._note_pending()
+        head = self._catalogue.head or Head()
+        pending = self._note_pending()
         now_s = anyio.current_time()
         return TierStatus(
             remote_end_offset=head.end_offset,
@@ -128,7 +134,8 @@ class ReplicaTask:
         )
 
     def _note_pending(self) -> list[LogSegment]:
-        log, pending = self._log, []
+        log = self._log
+        pending = []
         if isinstance(self.replica, Partition) and log.config.uploads:
             offset = max(log.log_start_offset, (self._catalogue.head or Head()).end_offset)
             pending = [
@@ -136,7 +143,8 @@ class ReplicaTask:
                 for segment in log.segments.sealed()
                 if segment.next_offset > offset and segment.size_bytes
             ]
-        known, now_s = self._pending_since_s, anyio.current_time()
+        known = self._pending_since_s
+        now_s = anyio.current_time()
         self._pending_since_s = {
             segment.base_offset: known.get(segment.base_offset, now_s) for segment in pending
         }
@@ -203,7 +211,8 @@ class ReplicaTask:
 
         This happens only once in an interval: records with old timestamps expire as they arrive.
         """
-        log, active = self._log, self._log.segments.active
+        log = self._log
+        active = self._log.segments.active
         if anyio.current_time() < self._next_roll_s or log.failure or not active.size_bytes:
             return
         first_ms = active.first_batch_timestamp()
@@ -270,7 +279,8 @@ class LeaderTask(ReplicaTask):
         return False
 
     async def _claim(self) -> bool:
-        writer, log = self._writer, self._log
+        writer = self._writer
+        log = self._log
         if not log.log_end_offset:  # An unused partition costs no request.
             return False
         must_clear = log.config.drops_remote_part and (writer.head.entries or writer.head.aside)
@@ -295,7 +305,8 @@ class LeaderTask(ReplicaTask):
 
         Objects go once no replica that could be elected starts before their end.
         """
-        offset, replicas = self._log.log_start_offset, self.replica.replicas
+        offset = self._log.log_start_offset
+        replicas = self.replica.replicas
         if offset <= self._writer.head.start_offset:
             return False
         if replicas is not None and not replicas.have_deleted(offset):
@@ -305,7 +316,8 @@ class LeaderTask(ReplicaTask):
         return was_trimmed
 
     async def _expire(self) -> bool:
-        log, head = self._log, self._writer.head
+        log = self._log
+        head = self._writer.head
         is_bounded = max(log.config.retention_ms, log.config.retention_bytes) >= 0
         if log.has_remote_part and is_bounded and anyio.current_time() >= self._next_expiry_s:
             oldest = await self._catalogue.entries_around(head, 0)

@@ -185,12 +185,15 @@ def write_segment(
 def _checked_blocks(
     file: Readable, size_bytes: int, *, base_offset: int, end_offset: int
 ) -> Iterator[Block]:
-    start, offset, crc = 0, base_offset, 0
+    start = 0
+    offset = base_offset
+    crc = 0
     while start < size_bytes:
         data = file.pread(min(BLOCK_BYTES, size_bytes - start), start)
         if len(data) < (first_bytes := RecordBatchView(data).size_bytes) <= size_bytes - start:
             data = file.pread(first_bytes, start)
-        size, max_timestamp_ms = 0, NO_TIMESTAMP
+        size = 0
+        max_timestamp_ms = NO_TIMESTAMP
         for count, batch in enumerate(iter_batches(data), 1):
             if count % TURN_BATCHES == 0:
                 time.sleep(0)  # Gives up the GIL for long enough that the event loop gets it.
@@ -199,7 +202,8 @@ def _checked_blocks(
                 raise CorruptBatchError(
                     f"offset {batch.base_offset} does not belong at position {start + size}"
                 )
-            size, offset = size + batch.size_bytes, batch.next_offset
+            size += batch.size_bytes
+            offset = batch.next_offset
             max_timestamp_ms = max(max_timestamp_ms, batch.max_timestamp_ms)
         if not size:
             raise CorruptBatchError(f"the batch at position {start} is truncated")
@@ -223,8 +227,11 @@ def read_blocks(
     store: ObjectStore, index: SegmentIndex, numbers: range
 ) -> list[tuple[int, memoryview]]:
     """Each block's next offset and checked bytes, with one request. Raises ObjectStoreError."""
-    before, last = index.block(numbers.start - 1), index.block(numbers.stop - 1)
-    path, start, end = index.stem + DATA, before.end, last.end
+    before = index.block(numbers.start - 1)
+    last = index.block(numbers.stop - 1)
+    path = index.stem + DATA
+    start = before.end
+    end = last.end
     try:
         data = memoryview(store.read_range(path, start, end - start) if numbers else b"")
     except FileNotFoundError:

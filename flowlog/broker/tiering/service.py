@@ -72,7 +72,8 @@ class Tiering:
         """Why the store as a whole cannot be used; empty if it can."""
         self._node_id = config.integer("node.id")
         self._controller = controller
-        self._partitions, self._group_commit = partitions, group_commit
+        self._partitions = partitions
+        self._group_commit = group_commit
         self._expiry_ms = lambda: expiry.at(
             now_ms=clock.now_ms(), monotonic_ms=clock.monotonic_ms()
         )
@@ -107,7 +108,8 @@ class Tiering:
 
     async def find_remote_part(self, followed: Followed, local_start_offset: int) -> RemotePart:
         """Where a follower can join its leader's local log. Raises ObjectStoreError."""
-        catalogue, offset = self.catalogue(followed.log), local_start_offset - 1
+        catalogue = self.catalogue(followed.log)
+        offset = local_start_offset - 1
         head = await catalogue.refresh()
         catalogue.check_written_by(head, followed.leader_epoch)
         while head.start_offset <= offset < head.end_offset:
@@ -155,14 +157,19 @@ class Tiering:
 
     async def _watch_store(self) -> None:
         """Check the owner at each interval. The live broker with the lowest id deletes topics."""
-        remote, image = self._remote, self._controller.image
+        remote = self._remote
+        image = self._controller.image
         backoff = Backoff(self._tick_s, remote.interval_s)
-        seen, sweeps, next_check_s, failure_count = 0, SweepTimer(remote.interval_s), 0.0, 0
+        seen = 0
+        sweeps = SweepTimer(remote.interval_s)
+        next_check_s = 0.0
+        failure_count = 0
         while True:
             live = (broker.node_id for broker in image.brokers.values() if not broker.is_fenced)
             count = len(image.removed_topics) if min(live, default=-1) == self._node_id else 0
             if count != seen:
-                seen, sweeps = count, SweepTimer(remote.interval_s)
+                seen = count
+                sweeps = SweepTimer(remote.interval_s)
             must_sweep = count and sweeps.is_due
             try:
                 if must_sweep or anyio.current_time() >= next_check_s:
@@ -173,9 +180,11 @@ class Tiering:
                 if must_sweep:
                     await self._delete_removed_topics()
                     sweeps.note_sweep()
-                self.problem, failure_count = "", 0
+                self.problem = ""
+                failure_count = 0
             except ObjectStoreError as error:
-                self.problem, failure_count = describe(error), failure_count + 1
+                self.problem = describe(error)
+                failure_count += 1
                 self.counters.error_count += 1
                 logger.error("tiering.store: %s", self.problem, extra=RARELY)
             await anyio.sleep(backoff.pause(failure_count or 1))
@@ -197,7 +206,8 @@ class Tiering:
 
         Only a recorded deletion counts: metadata that does not know a topic may have gone back.
         """
-        remote, image = self._remote, self._controller.image
+        remote = self._remote
+        image = self._controller.image
         for folder in sorted(await remote.paths_in(TOPICS)):
             key = parse_directory_name(folder.rpartition("/")[2])
             if key and key[0] in image.removed_topics and key[0] not in image.vanished_topics:

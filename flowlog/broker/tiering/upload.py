@@ -58,7 +58,8 @@ async def upload(offsets: range, catalogue: Catalogue, writer: HeadWriter, remot
         producers = ensure_snapshot(log.snapshots, log.segments, offsets.stop)
         epochs = LeaderEpochCache(log.epochs.entries)
         epochs.truncate_from_end(offsets.stop)
-        facts, last_crc = facts_from(segment, offsets.start), catalogue.local.crc_at(offsets[-1])
+        facts = facts_from(segment, offsets.start)
+        last_crc = catalogue.local.crc_at(offsets[-1])
         stem = writer.new_stem(offsets.start, offsets.stop)
 
         def copy() -> int:

@@ -31,7 +31,9 @@ _TIMES: Final = struct.Struct(">qq")
 _INT64: Final = struct.Struct(">q")
 _INT32: Final = struct.Struct(">i")
 _INT16: Final = struct.Struct(">h")
-_PREVIOUS_ID, _NEXT_ID, _CLIENT_VERSION = 0, 1, 2
+_PREVIOUS_ID = 0
+_NEXT_ID = 1
+_CLIENT_VERSION = 2
 
 
 class TransactionRecord(NamedTuple):
@@ -121,10 +123,13 @@ def decode_value(data: bytes) -> Transaction:
     version = fields.int16()
     if not 0 <= version <= NEWEST_VALUE_VERSION:
         raise ValueError(f"a transaction of version {version}")
-    producer_id, epoch, timeout_ms = fields.int64(), fields.int16(), fields.int32()
+    producer_id = fields.int64()
+    epoch = fields.int16()
+    timeout_ms = fields.int32()
     state = TransactionState(fields.int8())
     partitions = _decode_partitions(fields, is_compact=version >= 1)
-    updated_ms, started_ms = fields.int64(), fields.int64()
+    updated_ms = fields.int64()
+    started_ms = fields.int64()
     tags = fields.tags() if version >= 1 else {}
     return Transaction(
         producer_id,

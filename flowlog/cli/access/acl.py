@@ -57,7 +57,8 @@ class ParsedText(click.types.StringParamType):
     """A click type that parses an option's text with a function of `acl_requests`."""
 
     def __init__(self, name: str, parse: Callable[[str], str]) -> None:
-        self.name, self._parse = name, parse
+        self.name = name
+        self._parse = parse
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         try:
@@ -201,11 +202,13 @@ def remove_command(
 @click.option("--host", type=_HOST, default=WILDCARD, help="The user's IP address.")
 def check_command(user: str, operations: Sequence[Operation], host: str, **named: Any) -> None:
     """Tell whether a user may do something, and which entry decides. Exits with 1 if not."""
-    chosen, resources = options.current(), _resources(**named)
+    chosen = options.current()
+    resources = _resources(**named)
     with _checking_usage(resources):
         check_operations(resources, operations)
     with _admin() as admin:
-        acls, settings = admin.acls(), admin.authorizer_settings()
+        acls = admin.acls()
+        settings = admin.authorizer_settings()
     answers = explain_access(acls, settings, operations, resources, principal=user, host=host)
     emit(chosen, CHECK_COLUMNS, [answer._asdict() for answer in answers])
     for note in access_notes(acls, settings, principal=user, host=host, host_field="--host"):
@@ -307,7 +310,8 @@ def grant_dlq_command(
     inputs: set[str] = set()
     if is_code(app):
         topology = load_app(app).topology()
-        app, inputs = topology.app, named_topics(topology)
+        app = topology.app
+        inputs = named_topics(topology)
         named |= topology.dead_letter_topics
     name = name_and_version(checked_name(app, "app"))[0]
     _, inputs = _versions_and_inputs(name, inputs, options.current())
@@ -334,7 +338,8 @@ def _versions_and_inputs(
     from flowlog.client.groups import list_groups
     from flowlog.streams.topology.graph.names import name_and_version
 
-    cluster, inputs = chosen.cluster(), set(named)
+    cluster = chosen.cluster()
+    inputs = set(named)
     groups = [group.group_id for group in list_groups(cluster)]
     versions = {name, *(group for group in groups if name_and_version(group)[0] == name)}
     inputs |= {entry.topic for version in versions for entry in committed_entries(cluster, version)}
@@ -352,7 +357,8 @@ def _needs_of(app: str, chosen: options.Options) -> tuple[str, set[str], list[st
 
     if not is_code(app):
         return name_and_version(checked_name(app, "app"))[0], set(), []
-    topology, prefixes = load_app(app).topology(), []
+    topology = load_app(app).topology()
+    prefixes = []
     for pattern in topology.patterns:
         if prefix := covering_prefix(pattern.regex):
             prefixes.append(prefix)

@@ -36,7 +36,8 @@ def _entity_options(function: Callable[..., None]) -> Callable[..., None]:
         entity: dict[str, str | None] = {}
         for kind in KINDS:
             field = kind.replace("-", "_")
-            name, is_default = given.pop(field), given.pop(f"default_{field}")
+            name = given.pop(field)
+            is_default = given.pop(f"default_{field}")
             if name is not None and is_default:
                 raise click.UsageError(f"give --{kind} or --default-{kind}, not both")
             if name in ("", "*", DEFAULT):

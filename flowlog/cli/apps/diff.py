@@ -40,7 +40,8 @@ def diff_command(app: str, samples: int) -> None:
     is the new code, or the app's name to see the rows as they are stored.
     """
     topology = load_app_with_login(app).topology() if ":" in app or app.endswith(".py") else None
-    chosen, name = options.current(), name_and_version(topology.app if topology else app)[0]
+    chosen = options.current()
+    name = name_and_version(topology.app if topology else app)[0]
     diff = diff_versions(admin_of(chosen.cluster()), name, topology, samples)
     parts = (
         ("tables", _COUNTS, [asdict(table) for table in diff.tables]),

@@ -85,7 +85,8 @@ def _suggests_grant(*, may_replay: bool) -> Callable[[Function], Function]:
                 function(**given)
             except FlowlogError as error:
                 if error.code == NOT_ALLOWED:
-                    app, topics = given["app"], given["topics"]
+                    app = given["app"]
+                    topics = given["topics"]
                     error.try_command = grant_dlq_command(app, topics, may_replay=may_replay)
                 raise
 
@@ -277,7 +278,8 @@ def _readable_rows(letters: Sequence[Letter]) -> list[dict[str, Any]]:
     """
     from flowlog.registry.display import open_decoder
 
-    chosen, rows = options.current(), list(map(_row, letters))
+    chosen = options.current()
+    rows = list(map(_row, letters))
     try:
         with ExitStack() as stack:
             decoder = open_decoder(chosen.cluster(), stack)

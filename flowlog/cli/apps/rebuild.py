@@ -159,7 +159,8 @@ def _run(
     loaded = load_app_with_login(app)
     chosen = options.current()
     folder = data_path(chosen.state_dir(state_dir))
-    admin, topology = admin_of(chosen.cluster()), loaded.topology()
+    admin = admin_of(chosen.cluster())
+    topology = loaded.topology()
     rebuild = Rebuild(admin, topology, folder, chosen.note, **asked)
     if abort:
         _abort(chosen, rebuild, dry_run=dry_run)
@@ -169,7 +170,8 @@ def _run(
         return
     if chosen.has_stopped_folder():
         raise _needs_live_worker(chosen, is_rebuild=rebuild.options.kind == "rebuild")
-    plan, wanted = rebuild.plan(), rebuild.options
+    plan = rebuild.plan()
+    wanted = rebuild.options
     live = live_inventory(admin, plan.app, plan.live)
     parts = rebuild_parts(rebuild.topology, live, plan.kept)
     if calls := calls_warning(plan.repeated_calls, wanted.kind):
@@ -227,7 +229,8 @@ def _worker(app: Any, state_dir: Path, http: str, interrupt: threading.Event) ->
     """Run a worker in a thread. A pause raises its error, or KeyboardInterrupt after `interrupt`."""
     from flowlog.running.workers import new_worker
 
-    chosen, stop = options.current(), threading.Event()
+    chosen = options.current()
+    stop = threading.Event()
     own = worker_settings(chosen.config(), WorkerSettings(str(state_dir), http))
     worker = new_worker(app, chosen.settings(), own)
     working = in_background(lambda: worker.run(stop), "flowlog-rebuild")
@@ -250,7 +253,8 @@ def _worker(app: Any, state_dir: Path, http: str, interrupt: threading.Event) ->
 def _plan_rows(
     plan: RebuildPlan, parts: list[PlannedPart], wanted: RebuildOptions
 ) -> list[dict[str, Any]]:
-    live, is_new = application_id(plan.app, plan.live), wanted.kind == "rebuild"
+    live = application_id(plan.app, plan.live)
+    is_new = wanted.kind == "rebuild"
     rows = [("build" if is_new else "resume", "version", f"{plan.version} of {plan.app}")]
     rows += [("read from start" if is_new else "read on", "source", topic) for topic in plan.reads]
     for part in parts:

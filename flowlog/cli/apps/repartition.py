@@ -54,9 +54,11 @@ def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> 
             hint="give APP as module:attr or file.py",
         )
     chosen = options.current()
-    admin, topology = admin_of(chosen.cluster()), load_app_with_login(app).topology()
+    admin = admin_of(chosen.cluster())
+    topology = load_app_with_login(app).topology()
     command = prepare_repartition(admin, topology, partitions)
-    plan, name = command.plan, topology.app
+    plan = command.plan
+    name = topology.app
     emit(chosen, COLUMNS, list(_plan_rows(plan)))
     if plan.is_empty:
         chosen.note(f"the state of {name} has {partitions} partitions already")
@@ -73,7 +75,8 @@ def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> 
         chosen.note(f"warning: {warning}")
 
     def apply_with_bar(plan: RepartitionPlan) -> None:
-        counts, total = list[int](), sum(plan.facts.record_counts.values())
+        counts = list[int]()
+        total = sum(plan.facts.record_counts.values())
         try:
             with progress("moving state", lambda: sum(counts), total):
                 apply_repartition(admin, plan, counts.append)
@@ -93,6 +96,7 @@ def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> 
 
 def _plan_rows(plan: RepartitionPlan) -> Iterator[dict[str, Any]]:
     for topic, count in plan.topics.items():
-        before, records = plan.move.counts.get(topic), plan.facts.record_counts.get(topic)
+        before = plan.move.counts.get(topic)
+        records = plan.facts.record_counts.get(topic)
         action = "create" if before is None else "grow" if records is None else "split"
         yield {"action": action, "topic": topic, "from": before, "to": count, "records": records}

@@ -219,7 +219,10 @@ def top_command(
     wait: str,
 ) -> None:
     """Print a RANKING of TABLE, as scan does. GROUP has a value for each field in its per=."""
-    chosen, last, named, problem = options.current(), None, http, ""
+    chosen = options.current()
+    last = None
+    named = http
+    problem = ""
     path = f"/v1/rankings/{quote(table, safe='')}/{quote(ranking, safe='')}"
     query = _query({"at": at}, stale_ok, wait) | {"group": group}
     timeout_s = chosen.timeout_s or parse_duration(wait) / 1000 + RESPONSE_MARGIN_S
@@ -233,7 +236,8 @@ def top_command(
                 raise
             if str(error) != problem:
                 chosen.note(f"warning: {error}; trying again")
-            http, problem = named, str(error)
+            http = named
+            problem = str(error)
         else:
             problem = ""
             if answer["entries"] != last:

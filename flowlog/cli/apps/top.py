@@ -184,7 +184,8 @@ class Readings:
     def try_next(self) -> bool:
         """Update `document`; False, with a `problem`, while the cluster is away."""
         try:
-            self.document, self.problem = self.next(), ""
+            self.document = self.next()
+            self.problem = ""
         except ClientError as error:
             if not is_transient(error):
                 raise
@@ -280,7 +281,8 @@ def connector_rows(cluster: Cluster, activity: AppActivity) -> list[dict[str, An
     rows = []
     for connector in activity.connectors:
         row = msgspec.structs.asdict(connector) | dict.fromkeys(SINK_LAG)
-        row["connector"], row["records_per_s"] = row.pop("name"), row.pop("rate")
+        row["connector"] = row.pop("name")
+        row["records_per_s"] = row.pop("rate")
         if connector.kind == "sink":
             for read in input_rows(cluster, connector.group, None, lambda _: None):
                 row |= {name: read[name] for name in SINK_LAG}
@@ -306,7 +308,8 @@ def _worker(worker: WorkerActivity) -> dict[str, Any]:
 
 
 def _title(document: Row) -> list[str]:
-    workers, inputs = document["workers"], document["inputs"]
+    workers = document["workers"]
+    inputs = document["inputs"]
     parts = [f"app {document['app']}", plural(len(workers), "worker")]
     if inputs:
         parts.append(f"lag {short_count(sum(row['lag'] for row in inputs))}")
@@ -358,7 +361,8 @@ def _with_bar(row: Row) -> Row:
 
 
 def _step_cells(step: Row) -> Row:
-    count, places = step["outcomes"].get, step["concurrency"]
+    count = step["outcomes"].get
+    places = step["concurrency"]
     return {
         **_with_bar(_with_rate(step)),
         "per_record": short_time(step["record_s"]) if step["record_s"] else None,
@@ -372,7 +376,8 @@ def _step_cells(step: Row) -> Row:
 
 
 def _call_cells(calls: Row) -> Row:
-    oldest_s, pause_s = calls["oldest_call_s"], calls["pause_s"]
+    oldest_s = calls["oldest_call_s"]
+    pause_s = calls["pause_s"]
     return {
         **calls,
         "oldest_call": None if oldest_s is None else short_time(oldest_s),
@@ -385,7 +390,8 @@ def _connector_cells(row: Row) -> Row:
 
 
 def _task_cells(task: Row) -> Row:
-    state, total = task["state"], task["restored"] + task["remaining"]
+    state = task["state"]
+    total = task["restored"] + task["remaining"]
     if state == "restoring" and total:
         state += f" {task['restored'] * 100 // total}%"
     return {**task, "task": task["id"], "state": state}

@@ -48,7 +48,8 @@ def _note(entry: Document) -> str:
 
 
 def _gathering_lines(view: Document) -> Iterator[str]:
-    why_not, flaw = view["why_not_gathered"], view["flaw"]
+    why_not = view["why_not_gathered"]
+    flaw = view["flaw"]
     yield "  gathered in one task" if view["is_gathered"] else f"  not gathered: {why_not}"
     if flaw:
         yield "  it may show rows that were never true" + ("" if flaw == why_not else f": {flaw}")

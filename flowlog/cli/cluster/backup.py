@@ -49,7 +49,8 @@ def command(place: str, full: bool, verify: bool) -> None:
     from flowlog.backup.reporting import report_backup
     from flowlog.backup.taking import take_backup
 
-    chosen, started_s = options.current(), time.monotonic()
+    chosen = options.current()
+    started_s = time.monotonic()
     with opened(place) as target:
         settings = chosen.settings()
         with shown("copying (MB)") as done:

@@ -38,7 +38,8 @@ def list_command(place: str) -> None:
     """List the finished backups, oldest first."""
     from flowlog.backup.errors import DamagedError
 
-    rows, damage = [], None
+    rows = []
+    damage = None
     with opened(place) as target:
         for number in target.existing_numbers():
             try:

@@ -272,7 +272,8 @@ def _lag_rows(cluster: Cluster, group: GroupDetail) -> list[dict[str, Any]]:
         rows, notes = share_lag_rows(cluster, group, now_ms=now_ms)
     else:
         lags = group_lag(cluster, group.group_id, now_ms=now_ms)
-        rows, notes = [lag_row(lag) for lag in lags], lag_warnings(lags)
+        rows = [lag_row(lag) for lag in lags]
+        notes = lag_warnings(lags)
     for note in notes:
         options.current().note(note)
     return rows

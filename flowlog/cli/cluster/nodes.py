@@ -73,7 +73,8 @@ def add_node_command(node_id: int, host: str, ca_key: str | None) -> None:
     Adds its profile to flowlog.toml, and writes a certificate that has a node's rights.
     The running nodes need no change and no restart.
     """
-    chosen, name = options.current(), f"node{node_id}"
+    chosen = options.current()
+    name = f"node{node_id}"
     file = chosen.config()
     path, nodes = _secured_nodes(file)
     certificate = path.parent / SECRETS / f"{name}.pem"
@@ -178,7 +179,8 @@ def replace_authority_command(step: str, ca_key: str | None) -> None:
             f"{trust_file} has no new authority",
             try_command="flowlog cluster replace-authority trust",
         )
-    new, former = Authority.load(plan, plan), certificates_in(plan)[1:]
+    new = Authority.load(plan, plan)
+    former = certificates_in(plan)[1:]
     old = {
         file: text for file, text in own.items() if any(is_signed_by(text, pem) for pem in former)
     }

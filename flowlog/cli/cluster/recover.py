@@ -100,7 +100,8 @@ def command(
         raise click.UsageError("--save excludes --with and --apply")
     if survey_files and properties:
         raise click.UsageError("give -X with --save: the surveys carry the settings")
-    chosen, files = options.current(), OsFiles()
+    chosen = options.current()
+    files = OsFiles()
     paths = [os.path.abspath(data_path(path.strip())) for path in data_dir.split(",")]
     plan = applying.unfinished(files, paths)
     is_begun = plan is not None
@@ -170,7 +171,8 @@ def _take_over(plan: Plan, place: str, *, only_check: bool) -> None:
     from flowlog.broker.tiering.ownership import OWNER, Owner, take_over
     from flowlog.broker.tiering.segment_objects import unseal
 
-    old, new = plan.source.cluster_id, plan.cluster_id
+    old = plan.source.cluster_id
+    new = plan.cluster_id
     with closing(open_store(place)) as store:
         content = store.read_durable(OWNER)
         owner = None if content is None else unseal(store, OWNER, content, Owner).cluster_id

@@ -99,7 +99,8 @@ def topic_sections(chosen: Options, document: Row) -> list[str]:
 
 def topic_summary(document: Row) -> list[str]:
     """The document in a line, for people."""
-    copies, records = document["replication_factor"], document["records"]
+    copies = document["replication_factor"]
+    records = document["records"]
     return [
         f"topic {document['topic']}",
         f"id {document['topic_id'] or '-'}",

@@ -37,7 +37,8 @@ class Package:
 
 def import_file(file: Path) -> ModuleType:
     """Import a file. Its folder, and its package if it has one, stay importable."""
-    package, name = package_of(file), file.stem
+    package = package_of(file)
+    name = file.stem
     if package is None:
         _add_to_path(file.parent, is_first=True)
         return _Finder(file, name, name).run()
@@ -135,14 +136,16 @@ def _level(node: ast.AST) -> int:
 
 def _top_folder(file: Path, imports: _Imports) -> Path | None:
     """The last of the folders with `__init__.py`, or a higher one that the imports treat as a package."""
-    top, is_regular = None, True
+    top = None
+    is_regular = True
     for depth, folder in enumerate(file.parents, 1):
         if not folder.name.isidentifier():
             break
         is_regular = is_regular and (folder / "__init__.py").is_file()
         is_named = imports.reaches_into(folder) and (top is None or top.name != folder.name)
         if is_regular or depth <= imports.level or is_named:
-            top, is_regular = folder, True
+            top = folder
+            is_regular = True
     return top
 
 

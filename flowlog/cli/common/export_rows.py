@@ -66,7 +66,8 @@ class RecordRows:
         self.first_problems: dict[str, str] = {}
         keys, values = (list(filter(None, parts_of(sample, part))) for part in ("key", "value"))
         self._key = formats.key_reading(keys, key, types.key)
-        self._decode_key, self._keys_are_text = formats.key_decoder(key), key in ("any", "raw")
+        self._decode_key = formats.key_decoder(key)
+        self._keys_are_text = key in ("any", "raw")
         self._value = formats.value_reading(values, value, types.value)
         declared = self._value.type
         is_plain = declared.kind == "record" and declared.form == "object"
@@ -92,7 +93,8 @@ class RecordRows:
         declared = self._value.type
         if self._keeps_json and None not in values and not self._has_unknown_defaults:
             with suppress(*_NOT_JSON):
-                text, rows = b" ".join(values).decode(), list(map(_fields, values))
+                text = b" ".join(values).decode()
+                rows = list(map(_fields, values))
                 if (
                     "\n" not in text
                     and "\r" not in text
@@ -115,7 +117,8 @@ class RecordRows:
         return _apart(cells, _OWN_NAMES)
 
     def _own_cells(self, messages: list[Any]) -> list[Row]:
-        keys, times = parts_of(messages, "key"), _time_texts(parts_of(messages, "timestamp"))
+        keys = parts_of(messages, "key")
+        times = _time_texts(parts_of(messages, "timestamp"))
         texts = None
         with suppress(UnicodeDecodeError):
             if self._keys_are_text and not self._key and b"\0" not in b"".join(filter(None, keys)):
@@ -239,7 +242,8 @@ def _as_declared(declared: DataType, value: Any) -> Any:
 
 def entry_rows(entries: Sequence[Mapping[str, Any]], types: SourceTypes) -> list[Row]:
     """A table's entries, as a worker gives them, with each value's fields in place of `value`."""
-    rows, key = [], table_key_reading(types.key)
+    rows = []
+    key = table_key_reading(types.key)
     for entry in entries:
         row: Row = {}
         for name, part in entry.items():

@@ -62,7 +62,8 @@ def parse_target(text: str) -> AppTarget:
     name, separator, attribute = text.rpartition(":")
     # The colon of a Windows drive is no separator.
     if not separator or os.sep in attribute or "/" in attribute:
-        name, attribute = text, ""
+        name = text
+        attribute = ""
     if not name.endswith(".py"):
         return AppTarget(name, None, attribute)
     file = user_path(name).absolute()

@@ -103,10 +103,12 @@ class _Project:
     """The Python files in and below a folder, without its tests."""
 
     def __init__(self, app: Any, folder: Path) -> None:
-        self._app, self._folder = app, folder
+        self._app = app
+        self._folder = folder
         self._files = list(islice(_python_files(folder), FILES_MAX))
         self._loaded: dict[Path, ModuleType] = {}
-        real_folder, known = Path(os.path.realpath(folder)), set(self._files)
+        real_folder = Path(os.path.realpath(folder))
+        known = set(self._files)
         names = {path.name for path in self._files}
         for module, file in _imported_files():
             if os.path.basename(file) in names:
@@ -169,7 +171,8 @@ class _Project:
                 if path := self._find(source, alias.name, 0):
                     source.modules[name] = path
                 continue
-            module, level = statement.module or "", statement.level
+            module = statement.module or ""
+            level = statement.level
             origin = self._find(source, module, level)
             parts = set() if origin is None else self._parts.get(origin, set())
             if origin is not None and (
@@ -287,10 +290,8 @@ def _calls_in(chain: ast.expr) -> Iterator[ast.Call]:
 
 
 def _adds_step(call: ast.Call) -> bool:
-    method, has_name = (
-        getattr(call.func, "attr", ""),
-        any(word.arg == "name" for word in call.keywords),
-    )
+    method = getattr(call.func, "attr", "")
+    has_name = any(word.arg == "name" for word in call.keywords)
     if method == "table" and not call.keywords:  # A script may do that to query a topic's table.
         return False
     return method in _ADDING or (has_name and method != "topic")

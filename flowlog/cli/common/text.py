@@ -42,10 +42,12 @@ def short_duration(seconds: float) -> str:
 
 def short_time(seconds: float) -> str:
     """A brief duration, as in 12us, 1.5ms, 40ms or 2.1s."""
-    value, unit = seconds, "s"
+    value = seconds
+    unit = "s"
     for smaller in "ms", "us":
         if value < 1:
-            value, unit = value * 1000, smaller
+            value = value * 1000
+            unit = smaller
     return f"{value:.1f}{unit}" if value < 10 else f"{value:.0f}{unit}"
 
 

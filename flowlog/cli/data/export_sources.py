@@ -41,14 +41,16 @@ class TopicExport:
         self._ranges = ranges_to_read(
             cluster, wanted, given["start"] or "start", given["stop"] or "end", False
         )
-        self._topic, self._values_only = topic, given["values_only"]
+        self._topic = topic
+        self._values_only = given["values_only"]
         self._formats = Formats(open_decoder(cluster, stack, given["registry"]))
         self._key, self._value = (
             _FORMATS.get(given[f"{part}_format"], "any") for part in ("key", "value")
         )
         self._types = PublishedTypes(cluster).of_topic(topic)
         self.own_columns = () if self._values_only else RECORD_COLUMNS
-        self.count, self.count_max = 0, sum(bounds.record_count for bounds in self._ranges.values())
+        self.count = 0
+        self.count_max = sum(bounds.record_count for bounds in self._ranges.values())
         self.warnings = [
             *self._types.warnings,
             *(caveat.text(topic) for caveat in self._types.caveats),
@@ -78,7 +80,8 @@ class TopicExport:
 
         from .export_parquet import write_topic
 
-        ranges, watch = {part.number: bounds for part, bounds in self._ranges.items()}, Watch()
+        ranges = {part.number: bounds for part, bounds in self._ranges.items()}
+        watch = Watch()
         chosen = TopicOptions(
             self._key, self._value, columns_max=export_csv.COLUMNS_MAX, keeps_text=True
         )
@@ -116,14 +119,18 @@ class TableExport:
 
     def __init__(self, table: str, given: Mapping[str, Any], stack: ExitStack) -> None:
         self._listed, self._pages = whole_table(given["http"], table, from_json)
-        self._table, self._stack, self._types = table, stack, table_types(self._listed)
+        self._table = table
+        self._stack = stack
+        self._types = table_types(self._listed)
         self.count = 0
         self.warnings = list(self._types.warnings)
 
     def declared_columns(self) -> list[str]:
-        before, after = ["key"], ["timestamp", "partition"]
+        before = ["key"]
+        after = ["timestamp", "partition"]
         if self._listed.get("kind") == "window":
-            before, after = ["key", "start", "end"], ["timestamp", "closed", "partition"]
+            before = ["key", "start", "end"]
+            after = ["timestamp", "closed", "partition"]
         return before + _field_names(self._types.value.type, before + after) + after
 
     def rows(self) -> Iterator[list[Row]]:

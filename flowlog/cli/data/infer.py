@@ -59,7 +59,8 @@ def _for_files(pattern: str, given: Mapping[str, Any]) -> str:
     from .infer_files import FileSurvey
 
     survey = FileSurvey(pattern, given)
-    writer, more = ClassWriter(survey.type, _OWN_NAMES), survey.options
+    writer = ClassWriter(survey.type, _OWN_NAMES)
+    more = survey.options
     if survey.has_columns:
         columns = [field.name for field in survey.type.fields]
         names = field_names(columns, keeps_case=False)
@@ -74,7 +75,8 @@ def _for_files(pattern: str, given: Mapping[str, Any]) -> str:
     arguments = [literal(pattern), f"value={value}"]
     arguments += [f"{name}={_source_of(option)}" for name, option in more.items()]
     start = f"{_variable(survey.name, writer)} = app.source("
-    name, source = literal(survey.name), f"fl.io.files({', '.join(arguments)})"
+    name = literal(survey.name)
+    source = f"fl.io.files({', '.join(arguments)})"
     if len(line := f"{start}{name}, {source})") > _LINE_CHARACTERS:
         listed = "".join(f"        {argument},\n" for argument in arguments)
         line = f"{start}\n    {name},\n    fl.io.files(\n{listed}    ),\n)"

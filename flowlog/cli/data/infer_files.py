@@ -61,7 +61,8 @@ class FileSurvey:
     def __init__(self, pattern: str, given: Mapping[str, Any]) -> None:
         self.name = _name_of(pattern)
         """A name for the source, which is also valid for a topic."""
-        self._given, self._row_count = given, 0
+        self._given = given
+        self._row_count = 0
         self._csv = reading_options(given, given["encoding"], LINE_MAX_BYTES)
         self._names: list[str] = []
         """The columns seen so far. As in the reader, `Order ID` and `order_id` are the same."""
@@ -87,7 +88,8 @@ class FileSurvey:
         self.options = self._reader_options()
 
     def _reader_options(self) -> dict[str, Any]:
-        csv, is_array_of_others = self._csv, self._has_arrays and self.type.kind != "record"
+        csv = self._csv
+        is_array_of_others = self._has_arrays and self.type.kind != "record"
         if len(self._lacks_header) > 1:
             hint = "give a narrower pattern, --header-line 1 or --no-header"
             raise FlowlogError(
@@ -151,14 +153,16 @@ class FileSurvey:
         return CsvTable(partial(content_blocks, file), path_text(path), self._csv)
 
     def _csv_type(self, table: CsvTable, csv_kinds: CsvKinds) -> DataType:
-        kinds, names = csv_kinds.kinds(), self._columns(table.names)
+        kinds = csv_kinds.kinds()
+        names = self._columns(table.names)
         self._lacks_header.add(table.lacks_header)
         for warning in table.warnings():
             self._warn(warning)
         if table.lacks_header and self._csv.header is None:
             self._warn(f"{table.name} seems to have no header; name its columns with --names")
         columns = [column for column in named_columns(table, kinds) if column.at in names]
-        converter, finders = CsvConverter(table, columns), {at: ClassFinder(1) for at in names}
+        converter = CsvConverter(table, columns)
+        finders = {at: ClassFinder(1) for at in names}
         unnamed = set[int]()
         for block in table.blocks():
             if block.problems and self._misfit is None:
@@ -221,7 +225,9 @@ class FileSurvey:
         return replace(stored, fields=tuple(fields))
 
     def _json_types(self, paths: Sequence[str]) -> Iterator[DataType]:
-        finder, form, encoding = ClassFinder(), self._given["form"], self._csv.encoding
+        finder = ClassFinder()
+        form = self._given["form"]
+        encoding = self._csv.encoding
         for path in paths:
             with _opened(path) as file:
                 source = file, path_text(path), encoding, LINE_MAX_BYTES

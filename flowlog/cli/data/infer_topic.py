@@ -60,7 +60,9 @@ def survey_topic(topic: str, registry: str | None) -> TopicSurvey:
 
 def _sample(cluster: Cluster, topic: str) -> Iterator[Any]:
     ranges = ranges_to_read(cluster, list(partitions_of(cluster, topic)), "start", "end", False)
-    count, heads, tails = END_RECORDS // max(1, len(ranges)) + 1, {}, {}
+    count = END_RECORDS // max(1, len(ranges)) + 1
+    heads = {}
+    tails = {}
     for part, bounds in ranges.items():
         heads[part] = head = OffsetRange(bounds.start, min(bounds.start + count, bounds.end))
         if head.end < bounds.end:
@@ -90,7 +92,8 @@ def _of_values(topic: str, values: list[bytes], reading: Reading, formats: Forma
             if form == "avro":
                 return TopicSurvey(schema.data_type(), form)
             form = "json_schema"
-    finder, problems = ClassFinder(), []
+    finder = ClassFinder()
+    problems = []
     for data in values:
         try:
             if (value := reading.decode(data)) is not DELETED:

@@ -180,7 +180,8 @@ def command(
     )
     settings = settings_of(cluster, topic) if is_bulk or form == "jsonl" else {}
     limit_bytes = batch_limit(cluster, settings) if is_bulk else None
-    fixed_key, total = None if key is None else os.fsencode(key), count
+    fixed_key = None if key is None else os.fsencode(key)
+    total = count
     if form in ROW_FORMATS:
         from flowlog.frames.published import PublishedTypes
 
@@ -205,7 +206,8 @@ def command(
             error.hint = _hint(error)
             raise
         rows.publish_type(cluster)
-        lists, total = rows.records(repeat=count is not None), count or rows.row_count
+        lists = rows.records(repeat=count is not None)
+        total = count or rows.row_count
         records = _as_they_are(lists)
     else:
         is_single = tombstone and key is not None

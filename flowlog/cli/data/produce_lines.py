@@ -87,7 +87,8 @@ class InputLines:
     def records(self, key: bytes | None, *, repeat: bool) -> Generator[RecordList]:
         """Each line as a value. With `repeat`, a regular file is read again and again."""
         while True:
-            has_text, self._held = False, []
+            has_text = False
+            self._held = []
             with closing(read_chunks(self._file)) as chunks:
                 for first, lines in self._lists(chunks):
                     numbers, kept = self._without_blanks(first, lines)
@@ -137,7 +138,8 @@ class InputLines:
         try:
             text.decode()
         except UnicodeDecodeError as error:
-            self._may_warn, number = False, first + text.count(b"\n", 0, error.start)
+            number = first + text.count(b"\n", 0, error.start)
+            self._may_warn = False
             options.current().note(
                 f"warning: line {number} is not UTF-8; such lines keep their bytes. To convert text,"
                 " name its encoding, as in --encoding cp1252; --encoding binary silences this"

@@ -98,10 +98,13 @@ class CheckedRows:
         self.row_count = 0
         self._rules = rules
         self._file_type: DataType | None = None
-        self._skips, self._key_column = given["skip_bad_rows"], given["key_column"]
-        self._file, self._name = _seekable(path), shown_path(path)
+        self._skips = given["skip_bad_rows"]
+        self._key_column = given["key_column"]
+        self._file = _seekable(path)
+        self._name = shown_path(path)
         self._is_csv = form == "csv"
-        self._unit, self._key_at = "line", 0
+        self._unit = "line"
+        self._key_at = 0
         self._blocks: Callable[[], Iterator[RowBlock]]
         try:
             with progress("checking", lambda: self.row_count, None):
@@ -183,7 +186,8 @@ class CheckedRows:
             )
         if self._key_column is not None:
             self._key_at = _place(table, self._key_column)
-        given, fields = self._schema_kinds() | named_kinds(table, pairs), self._rules.declared
+        given = self._schema_kinds() | named_kinds(table, pairs)
+        fields = self._rules.declared
         knows_names = bool(given and "*" not in (pair.rpartition("=")[0] for pair in pairs))
         knows_names |= self._key_column is not None or not fields.keys().isdisjoint(table.names)
         for warning in table.warnings(knows_names=knows_names):
@@ -217,7 +221,8 @@ class CheckedRows:
             _warn(warning)
 
     def _check(self, blocks: Iterator[RowBlock]) -> None:
-        self.row_count, self._spool = 0, _Spool()
+        self._spool = _Spool()
+        self.row_count = 0
         for block in blocks:
             self._keep(block)
 
@@ -240,7 +245,8 @@ class CheckedRows:
                         keys[at] = _key_in(values[at], self._key_column)
                     if at not in errors and rules.encode:
                         record = rules.encode(OutgoingRecord(keys[at], values[at]))
-                        keys[at], values[at] = record.key, record.value or b""
+                        keys[at] = record.key
+                        values[at] = record.value or b""
                 except (ValueError, FlowlogError) as error:
                     errors[at] = error
         for at in errors:

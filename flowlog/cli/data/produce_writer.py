@@ -143,7 +143,9 @@ class BatchLoader:
 
     def _confirm(self) -> None:
         self._hand_over(everything=True)
-        count, self._unconfirmed_count, self._unconfirmed_bytes = self._unconfirmed_count, 0, 0
+        count = self._unconfirmed_count
+        self._unconfirmed_count = 0
+        self._unconfirmed_bytes = 0
         try:
             self._producer.flush(lambda: False)
         except ClientError as error:

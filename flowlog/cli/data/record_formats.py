@@ -75,7 +75,8 @@ class RecordDecoder:
 
         chosen = options.current()
         default: Encoding = "raw" if chosen.output in ("json", "jsonl", "csv") else "auto"
-        self._key, self._value = key or default, value or default
+        self._key = key or default
+        self._value = value or default
         self._decoder = open_decoder(chosen.cluster(), stack, url)
 
     def __call__(self, record: ReceivedRecord) -> ReceivedRecord:

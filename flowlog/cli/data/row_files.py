@@ -61,7 +61,9 @@ def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> int:
     """Write Arrow batches as Parquet, and return the number of rows. It needs pyarrow."""
     import pyarrow.parquet
 
-    group, size_bytes, count = [], 0, 0
+    group = []
+    size_bytes = 0
+    count = 0
     schema = pyarrow.schema(field.remove_metadata() for field in schema)
     with pyarrow.parquet.ParquetWriter(file, schema, compression="zstd") as writer:
         for batch in batches:
@@ -69,7 +71,8 @@ def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> int:
             count += len(batch)
             if (size_bytes := size_bytes + batch.nbytes) > ROW_GROUP_BYTES:
                 writer.write_table(pyarrow.Table.from_batches(group))
-                group, size_bytes = [], 0
+                group = []
+                size_bytes = 0
         if group:
             writer.write_table(pyarrow.Table.from_batches(group))
     return count

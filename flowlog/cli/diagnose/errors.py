@@ -76,5 +76,6 @@ def _as_text(entry: Entry) -> str:
     wrapper = textwrap.TextWrapper(
         width, subsequent_indent=" " * 8, break_on_hyphens=False, break_long_words=False
     )
-    cause, remedy = wrapper.fill(f"cause:  {entry.cause}"), wrapper.fill(f"remedy: {entry.remedy}")
+    cause = wrapper.fill(f"cause:  {entry.cause}")
+    remedy = wrapper.fill(f"remedy: {entry.remedy}")
     return f"{entry.code}\n{cause}\n{remedy}\n"

@@ -60,7 +60,8 @@ def command(seconds: float | None, speed: float | None, port: int, stay: bool) -
         _Guard(session) as guard,
     ):
         session.start_worker(APP)
-        note, access = options.current().note, options.current().http()
+        note = options.current().note
+        access = options.current().http()
         url = f"{access.scheme}://{session.http}"
         queries = view.Queries(url, access)
         exit_code = 0

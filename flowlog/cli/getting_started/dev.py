@@ -110,7 +110,8 @@ def command(
     if app is None:
         if http is not None and broker_http is not None:
             raise click.UsageError("without APP, --http and --broker-http are the same port")
-        http, broker_http = None, broker_http or http or DEFAULT_HTTP
+        broker_http = broker_http or http or DEFAULT_HTTP
+        http = None
     target = None if app is None else parse_target(app)
     settings = dict(map(parse_property, properties))
     for name, flag in ("listeners", "--port"), ("log.dirs", "--data"), ("log.dir", "--data"):

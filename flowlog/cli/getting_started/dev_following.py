@@ -33,8 +33,12 @@ class DevFollowing:
         following: Following,
         targets: DevTargets,
     ) -> None:
-        self._link, self._topology, self._files = link, topology, files
-        self._following, self._targets, self.backlog = following, targets, following.backlog
+        self._link = link
+        self._topology = topology
+        self._files = files
+        self._following = following
+        self._targets = targets
+        self.backlog = following.backlog
 
     @contextmanager
     def beside(self, worker: Any) -> Iterator[None]:

@@ -69,7 +69,8 @@ def prepare_worker(
     Raises:
         FlowlogError: the code fails, or does not fit the state that is kept.
     """
-    started_s, files = time.monotonic(), ReadFiles()
+    started_s = time.monotonic()
+    files = ReadFiles()
     try:
         with watching_after_failure(link, files), files.importing():
             app = load_app_with_login(target)
@@ -77,7 +78,8 @@ def prepare_worker(
         if link.role == "follow" or _IS_HELD.search(str(error.__cause__)):
             link.request("busy")
         raise
-    admin, topology = admin_of(options.current().cluster()), app.topology()
+    admin = admin_of(options.current().cluster())
+    topology = app.topology()
     files.keep_in(link.record_dir, name_and_version(topology.app)[0])
     targets: DevTargets | None
     if link.role == "follow":
@@ -112,7 +114,8 @@ def _bring_up_to_date(
         digests=digests,
         code_files=files.changed,
     )
-    question, edit = _Question(link, recompute), recompute.edit
+    question = _Question(link, recompute)
+    edit = recompute.edit
     is_rebuilt = link.role == "switch" and edit.change.can_start
     decision = Decision("restart") if is_rebuilt else question.decide()
     for connector in edit.edited_connectors:
@@ -159,7 +162,9 @@ class _Question:
     """
 
     def __init__(self, link: DevLink, recompute: Recompute) -> None:
-        self._link, self._recompute, self._answer = link, recompute, ""
+        self._link = link
+        self._recompute = recompute
+        self._answer = ""
 
     def decide(self) -> Decision:
         is_save = self._link.role == "save"
@@ -209,7 +214,8 @@ def _report(
     link: DevLink, app: Any, admin: Admin, decision: Decision, trial: Trial, started_s: float
 ) -> None:
     """Wait until the follower has recomputed the state, and say so."""
-    plan, rereads = decision.plan, decision.rereads or {}
+    plan = decision.plan
+    rereads = decision.rereads or {}
     assert plan is not None, "a recompute has a plan"
     _watch(
         link,
@@ -271,7 +277,8 @@ def summary(
 
 def _watch(link: DevLink, app: Any, admin: Admin, total: int, reread: dict[str, int]) -> None:
     """Return when the worker has caught up. If it fails, `flowlog dev` ends this process."""
-    topology, done = app.topology(), 0
+    topology = app.topology()
+    done = 0
     inputs = set(topology.source_topics()) - topology.own_topics()
     # A sink that gathers rows for a minute must not hold up the line.
     has_quick_sinks = all(
@@ -289,7 +296,8 @@ def _watch(link: DevLink, app: Any, admin: Admin, total: int, reread: dict[str, 
         while events.read().is_recomputing:
             time.sleep(POLL_S / 4)
 
-    waiting, report_s = in_background(wait_for_worker, "flowlog-recompute"), time.monotonic()
+    waiting = in_background(wait_for_worker, "flowlog-recompute")
+    report_s = time.monotonic()
     if DEBUGGER.has_skipped:  # The worker will stop there, and progress would overwrite its prompt.
         waiting.result()
         return

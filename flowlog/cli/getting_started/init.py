@@ -125,7 +125,8 @@ def command(folder: str, secure: bool, nodes: str | None) -> None:
     """
     if nodes is not None and not secure:
         raise click.UsageError("--nodes needs --secure")
-    root, note = user_path(folder), options.current().note
+    root = user_path(folder)
+    note = options.current().note
     if secure:
         addresses = parse_bootstrap(DEFAULT_NODES if nodes is None else nodes)
         check_nodes("--nodes", addresses)
@@ -199,7 +200,8 @@ def _secret_files(nodes: Sequence[Address]) -> dict[str, str]:
     from flowlog.security.authority import Authority
     from flowlog.security.scram import initial_user_line
 
-    authority, password = Authority.create(), secrets.token_urlsafe(24)
+    authority = Authority.create()
+    password = secrets.token_urlsafe(24)
     http_hosts = dict.fromkeys(
         [HTTP_NAME, "localhost", "127.0.0.1", *(node.host for node in nodes)]
     )

@@ -200,7 +200,8 @@ class Child(ChildProcess):
             link: brings its requests.
             shares_terminal: it may read this process's standard input at a breakpoint.
         """
-        self.name, self._link = name, link
+        self.name = name
+        self._link = link
         own = options.child_environment() | environment(remove=remove_when_orphaned)
         own |= link.variables if link else {}
         descriptors = [link.descriptor] if link else []

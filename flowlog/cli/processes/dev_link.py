@@ -65,7 +65,8 @@ class DevLink:
         os.set_inheritable(terms.descriptor, False)
         self._pipe = message_pipe(terms.descriptor)
         self._lock = threading.Lock()
-        self.role, self.record_dir = terms.role, Path(terms.record_dir)
+        self.role = terms.role
+        self.record_dir = Path(terms.record_dir)
 
     @classmethod
     def from_environment(cls) -> DevLink | None:

@@ -75,8 +75,12 @@ class Reloader:
         say: Callable[[str], None],
         ask: Callable[[str], None],
     ) -> None:
-        self._session, self._app, self._keyboard = session, app, keyboard
-        self._recomputes, self._say, self._ask = recomputes, say, ask
+        self._session = session
+        self._app = app
+        self._keyboard = keyboard
+        self._recomputes = recomputes
+        self._say = say
+        self._ask = ask
         self.files = NamedFiles()
         self.is_recomputing = False
         """Whether a recompute is known to be under way, or to have failed halfway."""
@@ -104,7 +108,8 @@ class Reloader:
             self._give_up()
             self._agreed_risks.clear()
             self._has_later_save = self.is_recomputing = False
-            self._role, self._candidate = role, self._session.start_linked(self._app, role)
+            self._candidate = self._session.start_linked(self._app, role)
+            self._role = role
 
     def on_request(self, request: ChildRequest) -> None:
         child = request.child
@@ -130,7 +135,8 @@ class Reloader:
             child.answer("yes")
 
     def on_typed(self, line: str) -> None:
-        question, self._question = self._question, None
+        question = self._question
+        self._question = None
         if question is not None:
             agrees = line.lower() in ("y", "yes")
             if agrees:
@@ -183,13 +189,16 @@ class Reloader:
                 self.load(self._role)
                 return
             case "start":
-                self._unwatched_line, self.is_recomputing = request.text, bool(request.text)
+                self._unwatched_line = request.text
+                self.is_recomputing = bool(request.text)
                 if self._follower is None:
                     self._start_alone()
                 else:
                     self._start_follower()
             case "run":
-                session.worker, self._candidate, self._is_deleting = child, None, False
+                session.worker = child
+                self._candidate = None
+                self._is_deleting = False
         child.answer(answer)
         if self._has_later_save and not self._is_deleting:  # That code may fail, so this one runs.
             self.load("save")
@@ -217,8 +226,10 @@ class Reloader:
     def _start_follower(self) -> None:
         if self._follower is not None and self._is_follower_waiting:
             self._follower.answer("yes")
-        self._session.worker, self._follower = self._follower, None
-        self._is_deleting, self._is_watching = False, True
+        self._session.worker = self._follower
+        self._follower = None
+        self._is_deleting = False
+        self._is_watching = True
 
     def _start_alone(self) -> None:
         """Stop the candidate, and start a new worker.
@@ -242,7 +253,8 @@ class Reloader:
                 child.stop(timeout_s=2)
         self._candidate = self._follower = None
         self._is_deleting = self._is_watching = False
-        question, self._question = self._question, None
+        question = self._question
+        self._question = None
         if question is not None and question.child is self._session.worker:
             question.child.answer("nobody")
 

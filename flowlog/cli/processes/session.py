@@ -177,7 +177,8 @@ class DevSession:
             if child is not None:
                 child.finish(kill_after_s=0)
         self._claims.close()
-        lock, self._lock = self._lock, None
+        lock = self._lock
+        self._lock = None
         if lock is not None:
             lock.close()
         if self.is_temporary:

@@ -90,7 +90,8 @@ class NamedFiles:
         self._stamps = named if is_complete else self._stamps | named
 
     def take_saved(self) -> tuple[str, ...]:
-        before, self._stamps = self._stamps, {path: _stamp(path) for path in self._stamps}
+        before = self._stamps
+        self._stamps = {path: _stamp(path) for path in self._stamps}
         return tuple(path for path in before if before[path] != self._stamps[path])
 
 

@@ -144,6 +144,7 @@ class BrokerRoutes(Collector):
             if self.bootstrap:
                 raise
             return channel.Status("", "the broker is starting")
+        # At once: other threads read them.
         self.as_node, self.bootstrap = status.as_node, status.bootstrap
         return status
 

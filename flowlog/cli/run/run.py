@@ -96,7 +96,9 @@ def command(
     chosen = options.current()
     own = worker_settings(chosen.config(), WorkerSettings(state_dir, None, state_memory))
     has_cluster = uses_cluster(chosen.given_bootstrap(), data_dir, chosen.config())
-    chosen.data_dir, chosen.has_own_broker = data_dir or "", not has_cluster  # For the hints.
+    # For the hints.
+    chosen.data_dir = data_dir or ""
+    chosen.has_own_broker = not has_cluster
     set_data_option(chosen.data_option())
     again = ["flowlog", "run", app]
     if data_dir:

@@ -42,7 +42,9 @@ def preview(table: RunTable, *, is_whole: bool) -> dict[str, Any]:
 
 
 def preview_section(chosen: Options, table: RunTable, shown: dict[str, Any]) -> str:
-    entries, count, name = shown["rows"], shown["row_count"], table.node.name
+    entries = shown["rows"]
+    count = shown["row_count"]
+    name = table.node.name
     warning = f"Warning: {shown['warning']}.\n" if shown["warning"] else ""
     if not entries:
         return f"{name}{'' if count is None else ': no rows'}\n{warning}"

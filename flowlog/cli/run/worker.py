@@ -103,11 +103,13 @@ def command(
 
 
 def _run_one(app: str, own: WorkerSettings) -> int:
-    settings, is_under_dev = options.current().settings(), bool(os.environ.pop(UNDER_DEV, ""))
+    settings = options.current().settings()
+    is_under_dev = bool(os.environ.pop(UNDER_DEV, ""))
     if is_under_dev:
         DEBUGGER.install(children.take_terminal())
     if (link := DevLink.from_environment()) is None:
-        loaded, following = load_app(app, is_deployed=not is_under_dev), None
+        loaded = load_app(app, is_deployed=not is_under_dev)
+        following = None
     else:
         from flowlog.cli.getting_started.dev_worker import prepare_worker
 

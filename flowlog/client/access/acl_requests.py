@@ -142,7 +142,8 @@ def explain_access(
     host: str,
 ) -> list[AccessAnswer]:
     """An answer for each resource and operation. `Operation.ALL` stands for each operation."""
-    index, answers = AclIndex(acls), []
+    index = AclIndex(acls)
+    answers = []
     for resource, name in resources:
         for operation in OPERATIONS[resource] if Operation.ALL in operations else operations:
             verdict = index.decide(

@@ -139,7 +139,8 @@ class ClusterLogins:
 
     def _mechanisms(self, secret: PersonalSecret) -> list[str]:
         """A password uses the server's own mechanism, if that takes one."""
-        own, settings = self._settings.text("sasl.mechanism"), self._settings
+        own = self._settings.text("sasl.mechanism")
+        settings = self._settings
         for_password = [own] if own in _WITH_PASSWORD else _WITH_PASSWORD
         is_local = all(is_loopback(address.host) for address in settings.addresses())
         is_private = is_local or settings.protocol == "sasl_ssl"

@@ -166,7 +166,9 @@ class Person(Actor):
         pin.brokers = self._known.brokers
         self._wire = WireClient(replace(self.settings, pin=pin))
         self._wire.metadata(())
-        self._known, self._failure, self._operations = pin, None, {}
+        self._known = pin
+        self._failure = None
+        self._operations = {}
         self._due_s = time.monotonic() + RECHECK_S
 
 

@@ -320,11 +320,13 @@ class ClusterAdmin:
             self._target = self._best_informed(brokers, report.node_id)
             cluster, brokers = self._describe_brokers()
         try:
-            quorum, moves = self.quorum(), tuple(self.moves())
+            quorum = self.quorum()
+            moves = tuple(self.moves())
         except ClientError as error:
             if not (self._wire.has_connected and is_transient(error)):
                 raise
-            quorum, moves = None, ()
+            quorum = None
+            moves = ()
         partitions = self._partitions() if partitions is None else partitions
         return ClusterState(
             cluster_id=cluster.cluster_id,
@@ -396,7 +398,8 @@ class ClusterAdmin:
     def _partition_rows(self, topics: Collection[str]) -> Iterator[tuple[TopicPartition, Any]]:
         """The rows of DescribeTopicPartitions; none from a broker that does not serve it."""
         m = messages.describe_topic_partitions.request
-        named, cursor = tuple(m.TopicRequest(name=name) for name in sorted(topics)), None
+        named = tuple(m.TopicRequest(name=name) for name in sorted(topics))
+        cursor = None
         while True:
             request = m.DescribeTopicPartitionsRequest(topics=named, cursor=cursor)
             try:
@@ -417,10 +420,8 @@ class ClusterAdmin:
         topic = m.TopicData(
             topic_name=METADATA_LOG, partitions=(m.PartitionData(partition_index=0),)
         )
-        request, check = (
-            m.DescribeQuorumRequest(topics=[topic]),
-            checking("describe the quorum", DESCRIBING),
-        )
+        request = m.DescribeQuorumRequest(topics=[topic])
+        check = checking("describe the quorum", DESCRIBING)
         row = self._wire.call(self._target, request, (0, 2), check).topics[0].partitions[0]
         members = [(True, state) for state in row.current_voters]
         members += [
@@ -537,7 +538,8 @@ class ClusterAdmin:
         )
         # A node with a new folder shows its directory id only once it has caught up. So this
         # refusal is not retried here: `set_voter` first looks the node up again.
-        action, not_fetching = f"make node {member.node_id} a voter", ErrorCode.request_timed_out
+        action = f"make node {member.node_id} a voter"
+        not_fetching = ErrorCode.request_timed_out
         response = self._ask(request, (0, 1), action, ALTERING, tolerated=[not_fetching])
         if response.error_code:
             raise refusal(response.error_code, action, response.error_message)

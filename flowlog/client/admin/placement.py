@@ -117,9 +117,11 @@ class _Plan:
         has_changed = False
         for (topic, _), nodes in self.placed.items():
             for place in range(1, len(nodes)):
-                first, other = nodes[0], nodes[place]
+                first = nodes[0]
+                other = nodes[place]
                 if _gain(self._leads, topic, first, other) > (0, 0):
-                    nodes[0], nodes[place] = other, first
+                    nodes[0] = other
+                    nodes[place] = first
                     _count(self._leads, topic, first, -1)
                     _count(self._leads, topic, other, 1)
                     has_changed = True

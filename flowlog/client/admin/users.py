@@ -66,7 +66,8 @@ class UserAdmin(ClusterAdmin):
 
     def set_password(self, user: str, password: str, *, mechanism: str, iterations: int) -> None:
         """Create or replace a credential."""
-        scram, salt = SCRAMS[mechanism], new_salt()
+        scram = SCRAMS[mechanism]
+        salt = new_salt()
         row = messages.alter_user_scram_credentials.ScramCredentialUpsertion(
             name=user,
             mechanism=scram.number,

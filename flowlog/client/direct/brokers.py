@@ -130,7 +130,8 @@ class Brokers:
         self.response_bytes_max = self._dialer.response_bytes_max
         self._bootstrap = settings.addresses()
         self.pin = self._dialer.pin
-        self._creates_topics, self._logs_errors = creates_topics, logs_errors
+        self._creates_topics = creates_topics
+        self._logs_errors = logs_errors
         names = "metadata.max.age.ms", "topic.metadata.refresh.interval.ms"
         ages_ms = [age_ms for name in names if (age_ms := settings.number(name, 0)) > 0]
         self._metadata_age_s = min(ages_ms, default=METADATA_AGE_MS) / 1000
@@ -147,8 +148,9 @@ class Brokers:
             METADATA, METADATA_VERSIONS, self._metadata_request, self._take_metadata, due_s=inf
         )
         self._lookups: dict[object, _Lookup] = {_WATCHED: self._refreshing}
-        self._responder, self._responded_s = self._bootstrap[0], -inf
+        self._responder = self._bootstrap[0]
         """The broker that has answered the last lookup."""
+        self._responded_s = -inf
         self._needs_controller = False
         self._coordinators: dict[CoordinatorOf, int | ClientError] = {}
         self._wanted: dict[int, set[str]] = {}
@@ -201,7 +203,8 @@ class Brokers:
         elif target == ANY:
             self._needs_controller = remedy is Remedy.FIND_CONTROLLER
             self._metadata.controller_id = NO_NODE
-            self._passed_over_s[self._responder], self._responded_s = time.monotonic(), -inf
+            self._passed_over_s[self._responder] = time.monotonic()
+            self._responded_s = -inf
         if remedy is Remedy.REFRESH and self._watched:
             self.refresh()
 
@@ -269,7 +272,8 @@ class Brokers:
         """Keep the metadata of these topics too. That of the others is not asked for again."""
         if new := set(topics) - self._watched:
             self._watched |= new
-            self._has_new_topics, self._refreshed_s = True, -inf
+            self._has_new_topics = True
+            self._refreshed_s = -inf
             self._ask_soon()
 
     def unwatch(self, topics: Iterable[str]) -> None:
@@ -326,12 +330,14 @@ class Brokers:
         Raises:
             ClientError: a broker refuses this client, or none has responded in time.
         """
-        lookup, count = self._refreshing, self.metadata_count
+        lookup = self._refreshing
+        count = self.metadata_count
         self.watch(names)
         self.refresh()
         self.failures.clear()
         lookup.asked.clear()
-        lookup.due_s, deadline_s = -inf, time.monotonic() + timeout_s
+        deadline_s = time.monotonic() + timeout_s
+        lookup.due_s = -inf
         while self.metadata_count == count:
             left_s = deadline_s - time.monotonic()
             error = min(self.failures.values(), key=is_transient, default=None)
@@ -360,14 +366,16 @@ class Brokers:
             self._passed_over_s[self._responder] = now_s  # It may be cut off from the others.
         self.metadata_count += 1
         if self._asks_for_all:
-            self._asks_for_all, self._expires_s = False, now_s + self._metadata_age_s
+            self._asks_for_all = False
+            self._expires_s = now_s + self._metadata_age_s
         if (self._is_stale or self._has_new_topics) and self._unknown_topics():
             return 0.0
         return RETRY_S if self._is_stale else self._expires_s - now_s
 
     def _take_addresses(self, nodes: Iterable[Any]) -> tuple[Address, ...]:
         """Note where these nodes are, and close the links to where they were."""
-        known, found = self._metadata.addresses, {n.node_id: Address(n.host, n.port) for n in nodes}
+        known = self._metadata.addresses
+        found = {n.node_id: Address(n.host, n.port) for n in nodes}
         if not found.items() <= known.items():
             moved = set(known.values()) - set((known | found).values())
             known.update(found)
@@ -399,7 +407,8 @@ class Brokers:
 
     def _find_coordinators(self, kind: int) -> None:
         """One request names all wanted keys. Before Kafka 3.0 it can name only one."""
-        wanted, first = self._wanted[kind], min(self._wanted[kind])
+        wanted = self._wanted[kind]
+        first = min(self._wanted[kind])
         resource: Kind = "group" if kind == GROUP else "transactional-id"
 
         def request() -> Any:
@@ -462,7 +471,9 @@ class Brokers:
         return has_news
 
     def _settle(self, key: object, address: Address, pending: Pending, now_s: float) -> None:
-        lookup, error, response = self._lookups[key], pending.error, pending.response
+        lookup = self._lookups[key]
+        error = pending.error
+        response = pending.response
         is_metadata = lookup.api_key == METADATA
         if error or (is_metadata and not response.brokers):  # Without any, the broker is starting.
             has_backoff = error and error.code != UNSUPPORTED  # The link has.
@@ -474,7 +485,8 @@ class Brokers:
             if error and not (was_cut_off and address in self.pin.brokers):
                 self._note_failure(address, error)
             return
-        self._responder, self._responded_s = address, now_s
+        self._responder = address
+        self._responded_s = now_s
         self.failures.clear()
         lookup.asked.clear()
         if is_metadata:
@@ -505,7 +517,8 @@ class Brokers:
         if addresses := [
             candidate for candidate in self._candidates() if candidate not in lookup.asked
         ]:
-            address, request = min(addresses, key=self._rank), lookup.make_request()
+            address = min(addresses, key=self._rank)
+            request = lookup.make_request()
             link = self.link(address, _LOOKUPS)
             lookup.asked[address] = link.send(lookup.api_key, lookup.versions, request)
 
@@ -515,7 +528,8 @@ class Brokers:
         return is_busy, self._passed_over_s.get(address, -inf), link is None
 
     def _note_error(self, lane: str, error: ClientError) -> None:
-        self.last_error, self.last_error_s = error, time.monotonic()
+        self.last_error_s = time.monotonic()
+        self.last_error = error
         if lane != _LOOKUPS:
             self.refresh()
         if self._logs_errors:

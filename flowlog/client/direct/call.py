@@ -50,8 +50,11 @@ class Attempt:
         """Like `address`, None until the target is found."""
         self.due_s = inf
         self._is_looking = False
-        self._brokers, self._target, self._check = brokers, target, check
-        self._request, self._timeout_s = (api_key_of(request), versions, request), timeout_s
+        self._brokers = brokers
+        self._target = target
+        self._check = check
+        self._request = (api_key_of(request), versions, request)
+        self._timeout_s = timeout_s
 
     @property
     def is_sent(self) -> bool:
@@ -63,7 +66,8 @@ class Attempt:
         if self.pending is None:
             if (address := self._brokers.locate(self._target)) is None:
                 return None
-            self.address, link = address, self._brokers.link(address, _LANE)
+            link = self._brokers.link(address, _LANE)
+            self.address = address
             self.pending = link.send(*self._request, timeout_s=self._timeout_s)
         if not self.pending.is_done and isinstance(self._target, CoordinatorOf | LeaderOf):
             self._follow_target()
@@ -88,7 +92,8 @@ class Attempt:
     def _follow_target(self) -> None:
         now_s = time.monotonic()
         if now_s >= self.due_s or self.due_s == inf:
-            self._is_looking, self.due_s = self.due_s < inf, now_s + LOOK_AGAIN_S
+            self._is_looking = self.due_s < inf
+            self.due_s = now_s + LOOK_AGAIN_S
             if self._is_looking:
                 self._brokers.recover(self._target, TIMED_OUT)
         if self._is_looking:
@@ -115,7 +120,8 @@ class Call:
         self.due_s = inf
         self._new_attempt = partial(Attempt, brokers, target, request, versions, check)
         self._attempt = self._new_attempt()
-        self._backoff_s, self._retry_s = 0.0, -inf
+        self._backoff_s = 0.0
+        self._retry_s = -inf
 
     def poll(self) -> Any:
         """The response, once it has no error; None until then. Raises `ClientError` if refused."""
@@ -129,7 +135,8 @@ class Call:
             is_of_link = attempt.pending and attempt.pending.error and error.code != UNSUPPORTED
             if not (is_of_link or has_remedy(error.code)):
                 raise
-            self.error, self._attempt = error, self._new_attempt()
+            self._attempt = self._new_attempt()
+            self.error = error
             self.is_in_doubt |= attempt.is_sent and error.code != "CONCURRENT_TRANSACTIONS"
             self._backoff_s = BACKOFF_S.after(self._backoff_s)
             self.due_s = self._retry_s = time.monotonic() + self._backoff_s

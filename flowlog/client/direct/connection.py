@@ -80,7 +80,8 @@ class Connection:
         if (started_s := time.monotonic()) < self.login_due_s:
             return
         self.version(AUTHENTICATE, (0, 1))  # Before Kafka 1.0, a login has no such requests.
-        requests, response = login.requests(), None
+        requests = login.requests()
+        response = None
         while isinstance(step := advance(requests, response), tuple):
             api_key, highest, request = step
             response = self.call(api_key, self.version(api_key, (0, highest)), request)

@@ -119,15 +119,18 @@ class Cursor:
         if found.next_offset > self.fetch_offset:
             self.high_watermark = max(self.high_watermark, found.next_offset)
             self._is_at_end = False
-        self.fetch_offset, self.expected_s = found.next_offset, inf
+        self.fetch_offset = found.next_offset
+        self.expected_s = inf
         if found.damage is not None:
             self.error = self.damage(found.damage, self.fetch_offset)
         self._skip_to_records()
 
     def note_ends(self, *, stable_offset: int, high_watermark: int, asked_s: float) -> None:
         """After `add`, take the ends that the leader has named. A follower's may be behind."""
-        self.stable_offset, self.high_watermark = stable_offset, high_watermark
-        self.confirmed_s, is_recent = asked_s, asked_s >= self._ends_from_s
+        self.stable_offset = stable_offset
+        self.high_watermark = high_watermark
+        is_recent = asked_s >= self._ends_from_s
+        self.confirmed_s = asked_s
         self.is_caught_up = is_recent and stable_offset <= self.fetch_offset
         self._is_at_end = is_recent and stable_offset == self.fetch_offset
 
@@ -162,7 +165,8 @@ class Cursor:
         assert not self._messages, "a reader takes either batches or messages"
         if not self._batches:
             return None
-        view, first_offset = self._batches[0], self.position
+        view = self._batches[0]
+        first_offset = self.position
         if (parts := self._open_next()) is None:
             return None
         self.position = view.next_offset
@@ -208,7 +212,9 @@ class Cursor:
         messages = self._messages
         position = self.position
         self.seek(max(offset, position))
-        self._messages, self.position, self.error = messages, position, error
+        self._messages = messages
+        self.position = position
+        self.error = error
 
     def _skip_to_records(self) -> None:
         if not self.has_records:

@@ -128,7 +128,8 @@ class Fetcher:
     def pause(self, parts: Iterable[TopicPart]) -> None:
         """Deliver and fetch nothing of these. What is fetched already is kept."""
         for cursor in self._assigned(parts):
-            cursor.is_paused, cursor.expected_s = True, inf
+            cursor.is_paused = True
+            cursor.expected_s = inf
 
     def resume(self, parts: Iterable[TopicPart]) -> None:
         """Go on with those that are paused."""
@@ -172,7 +173,8 @@ class Fetcher:
 
     def poll_once(self, timeout_s: float, *, limit: int) -> Fetched[Any]:
         """Like `poll`, with what the leaders have now. It asks for more only on a backlog."""
-        fetching, deadline_s = self._fetching, time.monotonic() + timeout_s
+        fetching = self._fetching
+        deadline_s = time.monotonic() + timeout_s
         is_woken = self.brokers.pump(0)
         fetching.receive()
         fetching.send(may_wait=False)
@@ -238,13 +240,15 @@ class Fetcher:
         self, timeout_s: float, take: Callable[[list[Cursor], Fetched[T]], None]
     ) -> Fetched[T]:
         fetching = self._fetching
-        deadline_s, wait_s = time.monotonic() + timeout_s, 0.0
+        deadline_s = time.monotonic() + timeout_s
+        wait_s = 0.0
         fetching.poll_ms = int(timeout_s * 1000)
         while True:
             is_woken = self.brokers.pump(wait_s)
             fetching.receive()
             fetched, may_have_more = self._collect(take)
-            next_s, now_s = fetching.send(), time.monotonic()
+            next_s = fetching.send()
+            now_s = time.monotonic()
             has_news = fetched.records or fetched.ends or fetched.jumps or fetched.errors
             if has_news or is_woken or now_s >= deadline_s:
                 return fetched
@@ -267,14 +271,17 @@ class Fetcher:
         for cursor in active:
             if (end := cursor.take_end()) is not None:
                 fetched.ends[cursor.part] = end
-        fetched.jumps, fetching.jumps = fetching.jumps, []
-        fetched.errors, fetching.errors = fetching.errors, []
+        fetched.jumps = fetching.jumps
+        fetching.jumps = []
+        fetched.errors = fetching.errors
+        fetching.errors = []
         return fetched, bool(ready)
 
     def _raise_error(self, cursors: list[Cursor]) -> None:
         for cursor in cursors:
             if cursor.error is not None and not cursor.has_records:
-                error, cursor.error = cursor.error, None
+                error = cursor.error
+                cursor.error = None
                 cursor.retry_s = time.monotonic() + self._backoff_s
                 raise error
 

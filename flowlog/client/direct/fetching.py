@@ -133,7 +133,10 @@ class Fetching:
         """The errors that may be temporary. The owner empties both this list and `jumps`."""
         self.poll_ms = 0
         """How long the owner's current poll may wait."""
-        self._brokers, self._cursors, self._limits, self._reset = brokers, cursors, limits, reset
+        self._brokers = brokers
+        self._cursors = cursors
+        self._limits = limits
+        self._reset = reset
         self._requests: dict[tuple[int, str], _Request] = {}
         self._committed_only = committed_only
         self._unhurried = unhurried
@@ -159,11 +162,13 @@ class Fetching:
 
     def send(self, *, may_wait: bool = True) -> float:
         """Send the requests that are due; return when to call it again at the latest."""
-        now_s, next_s = time.monotonic(), inf
+        now_s = time.monotonic()
+        next_s = inf
         share = max(SHARE_MIN_BYTES, self._limits.buffer_bytes // max(1, len(self._cursors)))
         share = min(share, self._limits.partition_bytes)
         by_node: dict[int, list[Cursor]] = {}
-        expected_s, parked_ms = now_s + self._parked_ms / 1000, self._parked_ms
+        expected_s = now_s + self._parked_ms / 1000
+        parked_ms = self._parked_ms
         for cursor in self._cursors.values():
             if cursor.is_paused or cursor.error or cursor.buffered_bytes >= share:
                 cursor.expected_s = inf
@@ -175,7 +180,8 @@ class Fetching:
                 if now_s < cursor.retry_s:
                     next_s = min(next_s, cursor.retry_s)
                 elif may_wait and now_s < (rested_s := self._rested_s(cursor)):
-                    next_s, parked_ms = min(next_s, rested_s), min(parked_ms, REST_MS)
+                    next_s = min(next_s, rested_s)
+                    parked_ms = min(parked_ms, REST_MS)
                     cursor.expected_s = inf
                 elif (node_id := self._leader_of(cursor, now_s)) is not None:
                     source = node_id if cursor.replica is None else cursor.replica
@@ -208,13 +214,15 @@ class Fetching:
 
     def _leave_follower(self, cursor: Cursor, now_s: float) -> None:
         cursor.request = cursor.replica = None
-        cursor.is_caught_up, self._rackless_until_s = False, now_s + RACKLESS_S
+        cursor.is_caught_up = False
+        self._rackless_until_s = now_s + RACKLESS_S
 
     # Metadata
 
     def _leader_of(self, cursor: Cursor, now_s: float) -> int | None:
         name, number = cursor.part
-        topic, leader = self._brokers.topic(name), self._brokers.leader(cursor.part)
+        topic = self._brokers.topic(name)
+        leader = self._brokers.leader(cursor.part)
         if topic is None:
             return None
         if number in topic.leaders:
@@ -226,7 +234,8 @@ class Fetching:
             if cursor.topic_id is None:
                 cursor.topic_id = topic.topic_id
             elif topic.topic_id not in (None, cursor.topic_id):
-                cursor.topic_id, cursor.high_watermark = topic.topic_id, -1
+                cursor.topic_id = topic.topic_id
+                cursor.high_watermark = -1
                 if cursor.position >= 0:
                     self._jump(cursor, 0, "recreated")
         elif topic.error and not has_remedy(refusal(topic.error, "read").code):
@@ -245,7 +254,9 @@ class Fetching:
             for cursor in self._waiting_for(request):
                 leader = self._brokers.leader(cursor.part)
                 if leader is not None and request.node_id not in (leader.node_id, cursor.replica):
-                    cursor.request, cursor.is_caught_up, cursor.retry_s = None, False, now_s
+                    cursor.request = None
+                    cursor.is_caught_up = False
+                    cursor.retry_s = now_s
 
     # Requests
 
@@ -276,7 +287,8 @@ class Fetching:
     ) -> None:
         # A broker fills the response in order, and exceeds a limit only for its first batch.
         cursors.sort(key=lambda cursor: cursor.served_s)
-        kinds, topics = messages.fetch.request, list[Any]()
+        kinds = messages.fetch.request
+        topics = list[Any]()
         for cursor in cursors:
             if not topics or topics[-1].topic != cursor.part[0]:
                 rows: list[Any] = []
@@ -333,9 +345,11 @@ class Fetching:
         return [cursor for cursor in request.cursors if cursor.request is request]
 
     def _finish(self, request: _Request, now_s: float) -> None:
-        cursors, pending = self._waiting_for(request), request.pending
+        cursors = self._waiting_for(request)
+        pending = request.pending
         for cursor in cursors:  # The pause stays for those that get no proper response.
-            cursor.request, cursor.retry_s = None, now_s + self._limits.backoff_s
+            cursor.request = None
+            cursor.retry_s = now_s + self._limits.backoff_s
         if pending.error is not None:
             for cursor in cursors:
                 cursor.is_caught_up = False
@@ -387,7 +401,8 @@ class Fetching:
                 self._truncate(cursor, row.diverging_epoch)
             else:
                 if not self._committed_only:
-                    row.last_stable_offset, row.aborted_transactions = row.high_watermark, None
+                    row.last_stable_offset = row.high_watermark
+                    row.aborted_transactions = None
                 self._take_row(cursor, row, pending.sent_s, total_bytes, is_first=is_first)
                 is_stuck = not total_bytes and row.last_stable_offset > cursor.fetch_offset
                 if self._rack:
@@ -399,7 +414,8 @@ class Fetching:
     def _choose_replica(self, cursor: Cursor, row: Any, now_s: float) -> None:
         if cursor.replica is not None:
             if not row.records or row.last_stable_offset <= cursor.fetch_offset:
-                cursor.replica, cursor.is_caught_up = None, False
+                cursor.replica = None
+                cursor.is_caught_up = False
         elif (named := row.preferred_read_replica) >= 0:
             if self._brokers.locate(named):
                 cursor.replica = named
@@ -409,7 +425,8 @@ class Fetching:
     def _take_row(
         self, cursor: Cursor, row: Any, asked_s: float, total_bytes: int, *, is_first: bool
     ) -> None:
-        data, offset = row.records or b"", cursor.fetch_offset
+        data = row.records or b""
+        offset = cursor.fetch_offset
         if 2 * len(data) < total_bytes:
             data = bytes(data)  # A view would keep the whole response in memory.
         aborted = [
@@ -436,7 +453,8 @@ class Fetching:
 
     def _refuse(self, cursor: Cursor, code: ErrorCode, now_s: float, message: str = "") -> None:
         """Only flowlog sends a `message`, and only about remote storage."""
-        cursor.is_caught_up, cursor.retry_s = False, now_s + self._limits.backoff_s
+        cursor.is_caught_up = False
+        cursor.retry_s = now_s + self._limits.backoff_s
         topic, number = cursor.part
         error = refusal(
             code, f"read {topic}-{number}", message, needs=[Permission("Read", "topic", topic)]
@@ -461,7 +479,8 @@ class Fetching:
     def _leave_range(self, cursor: Cursor) -> None:
         # A leader also says so if it does not know the epoch. If its own is older, its log is another.
         if cursor.epoch_starts and not 0 <= self._epoch_of(cursor) < cursor.last_epoch:
-            cursor.epoch_starts, cursor.retry_s = {}, -inf
+            cursor.epoch_starts = {}
+            cursor.retry_s = -inf
         elif cursor.has_records:
             pass  # They are delivered first.
         else:

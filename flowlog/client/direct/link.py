@@ -68,7 +68,9 @@ class Pending:
         return self.response
 
     def fail(self, error: ClientError) -> None:
-        self.is_done, self.error, self.request = True, error, None
+        self.is_done = True
+        self.error = error
+        self.request = None
 
 
 class _OversizedError(Exception):
@@ -95,8 +97,10 @@ class Link:
     ) -> None:
         """`on_dialed` is called by another thread, and must interrupt the selector."""
         self.address = address
-        self._dialer, self._selector = dialer, selector
-        self._on_dialed, self._on_error = on_dialed, on_error
+        self._dialer = dialer
+        self._selector = selector
+        self._on_dialed = on_dialed
+        self._on_error = on_error
         self._connection: Connection | None = None
         self._dial: Dial | None = None
         self._events = 0
@@ -216,7 +220,8 @@ class Link:
     def _start_dial(self) -> None:
         """Lend the socket, if there is one, to a thread."""
         self._listen(0)
-        connection, self._connection = self._connection, None
+        connection = self._connection
+        self._connection = None
         self._dial = Dial(self._dialer, self.address, connection, self._on_dialed)
 
     def _take_over(self, outcome: Connection | Exception) -> None:
@@ -269,7 +274,8 @@ class Link:
         if self._dial is not None:
             self._dial.abandon()
         self._connection = self._dial = self._frame = None
-        self._unwritten, self._prefix = memoryview(b""), b""
+        self._unwritten = memoryview(b"")
+        self._prefix = b""
 
     # Writing
 
@@ -289,7 +295,8 @@ class Link:
             request = pending.request
             request = request(pending.version) if callable(request) else request
             pending.number, frame = connection.frame(pending.api_key, pending.version, request)
-            pending.request, pending.sent_s = None, time.monotonic()
+            pending.sent_s = time.monotonic()
+            pending.request = None
             if not self._in_flight:
                 self._progress_s = pending.sent_s
             self._in_flight.append(pending)
@@ -337,11 +344,13 @@ class Link:
             size = response_size(data, max(bytes_max, PLAUSIBLE_BYTES_MAX))
             if size > bytes_max:
                 raise _OversizedError(f"{self.address} responds with {size:,} bytes")
-            body, data = data[INT32.size : INT32.size + size], data[INT32.size + size :]
+            body = data[INT32.size : INT32.size + size]
+            data = data[INT32.size + size :]
             if len(body) == size:
                 self._finish(body)
             else:
-                self._frame, self._filled_bytes = memoryview(bytearray(size)), len(body)
+                self._frame = memoryview(bytearray(size))
+                self._filled_bytes = len(body)
                 self._frame[: len(body)] = body
         self._prefix = bytes(data)
 

@@ -66,7 +66,8 @@ class Metadata:
         known = self.topics.get(row.name)
         if known is not None and known.topic_id == row.topic_id:
             for number, old in known.leaders.items():
-                part, new = (row.name, number), leaders.get(number)
+                part = (row.name, number)
+                new = leaders.get(number)
                 if new is not None and not 0 <= new.epoch < old.epoch:
                     self._doubted_s.pop(part, None)
                 elif now_s < self._doubted_s.setdefault(part, now_s) + DOUBT_S:

@@ -66,7 +66,8 @@ def _stored_bytes(entry: OffsetEntry) -> int:
 
 def commit_offsets(brokers: Brokers, offsets: Offsets, member: Membership) -> Call:
     """The call that commits them outside a transaction."""
-    target, versions = CoordinatorOf(GROUP, member[0]), (2 if member[3] is None else 7, 9)
+    target = CoordinatorOf(GROUP, member[0])
+    versions = (2 if member[3] is None else 7, 9)
     return Call(brokers, target, commit_request(offsets, member), versions, commit_check(member[0]))
 
 
@@ -117,5 +118,6 @@ def entries_in(response: Any) -> Iterator[OffsetEntry]:
     for topic in response.topics:
         for row in topic.partitions:
             metadata = row.metadata.removesuffix("\0") if row.metadata else None
-            offset, epoch = row.committed_offset, row.committed_leader_epoch
+            offset = row.committed_offset
+            epoch = row.committed_leader_epoch
             yield OffsetEntry(topic.name, row.partition_index, offset, metadata, epoch)

@@ -38,7 +38,8 @@ class DirectPartitionReader:
         self._fetcher.unassign([part])
 
     def poll(self, timeout_s: float, *, limit: int) -> Polled:
-        polled, deadline_s = Polled(), time.monotonic() + timeout_s
+        polled = Polled()
+        deadline_s = time.monotonic() + timeout_s
         while self._failure is None:
             try:
                 limit -= self._take(self._fetcher.poll(timeout_s, limit=limit), polled)
@@ -47,7 +48,8 @@ class DirectPartitionReader:
             if limit <= 0 or (timeout_s := deadline_s - time.monotonic()) <= 0:
                 break
         if self._failure is not None and not polled.batches:
-            failure, self._failure = self._failure, None
+            failure = self._failure
+            self._failure = None
             raise failure
         return polled
 

@@ -113,7 +113,8 @@ class _Queue:
     def rewind(self) -> None:
         for batch in self.batches:
             batch.attempt = None
-        self.sent_count, self.window = 0, 1
+        self.sent_count = 0
+        self.window = 1
 
 
 @dataclass(slots=True, eq=False)
@@ -152,7 +153,8 @@ class Producer:
             settings.number("topic.metadata.propagation.max.ms", TOPIC_WAIT_MS) / 1000
         )
         self._produce_versions = (3, 11)
-        self._id, self._epoch = NO_PRODUCER_ID, NO_PRODUCER_EPOCH
+        self._id = NO_PRODUCER_ID
+        self._epoch = NO_PRODUCER_EPOCH
         self._sequences: dict[TopicPart, int] = {}
         self._epochs: dict[TopicPart, int] = {}
         """Of the partitions whose sequence numbers have started again."""
@@ -167,7 +169,8 @@ class Producer:
         """Queue a batch. The caller bounds `size_bytes`, by `wait`."""
         if self.error is not None:
             return
-        codec, records = self._codec, body[4]
+        codec = self._codec
+        records = body[4]
         if codec is not Codec.NONE:
             packed = compress(codec, records)
             codec, records = (
@@ -175,7 +178,8 @@ class Producer:
             )
         encoded = bytearray(HEADER_BYTES)
         encoded += records
-        part, now_s = (topic, body[0]), time.monotonic()
+        part = (topic, body[0])
+        now_s = time.monotonic()
         if not self._queues:
             self._next_look_s = now_s + STALL_S
         if (queue := self._queues.get(part)) is None:
@@ -216,7 +220,8 @@ class Producer:
 
     def wait(self, is_done: Callable[[], Any], give_up: GiveUp, call: Call | None = None) -> bool:
         """Pump until `is_done`, which may poll `call`; False if `give_up` ends it. Raises `error`."""
-        ask_s, timeout_s = time.monotonic() + STALL_S, 0.0
+        ask_s = time.monotonic() + STALL_S
+        timeout_s = 0.0
         warn_s = ask_s + WARN_S
         while True:
             self.pump(timeout_s)
@@ -254,7 +259,10 @@ class Producer:
         for flight in self._flights:
             if flight.pending.sent_s == inf:  # It would only use up a quota.
                 flight.pending.fail(error)
-        self._queues, self._flights, self._call, self.size_bytes = {}, [], None, 0
+        self._queues = {}
+        self._flights = []
+        self._call = None
+        self.size_bytes = 0
         self._take_id(NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
 
     def reset(self) -> None:
@@ -281,7 +289,8 @@ class Producer:
         return parts
 
     def _take_id(self, producer_id: int, epoch: int) -> None:
-        self._id, self._epoch = producer_id, epoch
+        self._id = producer_id
+        self._epoch = epoch
         self._sequences.clear()
         self._epochs.clear()
 
@@ -309,7 +318,8 @@ class Producer:
         for node_id, queues in by_node.items():
             # The oldest first, so that no partition starves.
             queues.sort(key=lambda queue: queue.batches[queue.sent_count].added_s)
-            waiting, link = deque(queues), self.brokers.link(node_id)
+            waiting = deque(queues)
+            link = self.brokers.link(node_id)
             while waiting and link.pending_count < IN_FLIGHT_MAX:
                 batches = self._next_batches(waiting)
                 pending = link.send(
@@ -378,7 +388,8 @@ class Producer:
         if done:
             self._flights = [flight for flight in self._flights if not flight.pending.is_done]
         for flight in done:
-            error, response = flight.pending.error, flight.pending.response
+            error = flight.pending.error
+            response = flight.pending.response
             if error is not None and error.code == UNSUPPORTED:
                 raise error
             topics = () if error else response.responses
@@ -396,11 +407,14 @@ class Producer:
         error = pending.error
         if row is not None and batch is queue.batches[0]:
             if row.error_code in (ErrorCode.none, ErrorCode.duplicate_sequence_number):
-                queue.window, queue.backoff_s, queue.error = self._window, 0.0, None
+                queue.window = self._window
+                queue.backoff_s = 0.0
+                queue.error = None
                 queue.sent_count -= 1
                 return self._finish_first(queue, row.base_offset)
             topic, partition = queue.part
-            action, needs = f"write to {topic}-{partition}", [Permission("Write", "topic", topic)]
+            action = f"write to {topic}-{partition}"
+            needs = [Permission("Write", "topic", topic)]
             error = refusal(row.error_code, action, row.error_message, needs=needs)
             if not has_remedy(error.code):
                 return self._give_up(queue, error)
@@ -422,7 +436,8 @@ class Producer:
 
     def _retry(self, queue: _Queue, error: ClientError | None) -> None:
         queue.rewind()
-        queue.error, queue.backoff_s = error, BACKOFF_S.after(queue.backoff_s)
+        queue.backoff_s = BACKOFF_S.after(queue.backoff_s)
+        queue.error = error
         queue.due_s = time.monotonic() + queue.backoff_s
         self.brokers.recover(LeaderOf(*queue.part), error.code if error else TIMED_OUT)
 
@@ -444,7 +459,8 @@ class Producer:
             self.brokers.refresh()  # A dead machine is silent, and may have a successor already.
 
     def _stall_error(self, queue: _Queue, now_s: float) -> ClientError | None:
-        (topic, partition), added_s = queue.part, queue.batches[0].added_s
+        topic, partition = queue.part
+        added_s = queue.batches[0].added_s
         known = self.brokers.topic(topic)
         if known and 0 < len(known.leaders) <= partition and now_s >= added_s + 2 * STALL_S:
             return missing_partition(topic, partition)
@@ -513,11 +529,13 @@ class LastingProducer(Producer):
         self._report(queue.part, count, outcome)
 
     def _give_up(self, queue: _Queue, error: ClientError) -> None:
-        batch, part = queue.batches[0], queue.part
+        batch = queue.batches[0]
+        part = queue.part
         queue.rewind()
         was_first = self._sequences.get(part) == batch.body[1]
         if batch.is_numbered:
-            batch.is_numbered, self._sequences[part] = False, 0
+            batch.is_numbered = False
+            self._sequences[part] = 0
             self._epochs[part] = self._epochs.get(part, self._epoch) + 1
         if was_first or error.code not in _FORGOTTEN:
             self._finish_first(queue, error)

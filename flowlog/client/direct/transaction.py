@@ -58,7 +58,8 @@ class TransactionalProducer(Producer):
         self.protocol_version = 1
         self.is_open = False
         """Whether the coordinator may have an open transaction."""
-        self._timeout_ms, self._target = timeout_ms, CoordinatorOf(TRANSACTION, transactional_id)
+        self._timeout_ms = timeout_ms
+        self._target = CoordinatorOf(TRANSACTION, transactional_id)
         self._permission = Permission("Write", "transactional-id", transactional_id)
         self._added: set[TopicPart] = set()
         self._adding: list[TopicPart] = []
@@ -130,7 +131,8 @@ class TransactionalProducer(Producer):
             return True
         request = messages.end_txn.EndTxnRequest(committed=True, **self._identity())
         versions = (5, 5) if self.protocol_version >= 2 else (0, 4)
-        call, response = self._to_coordinator(request, versions, "commit"), None
+        call = self._to_coordinator(request, versions, "commit")
+        response = None
         try:
             response = self.complete(call, give_up)
         except ClientError as error:

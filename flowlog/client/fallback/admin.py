@@ -163,7 +163,8 @@ class FallbackClient(WireClient):
             address = probe(self.settings.addresses(), self.settings.timeout_s)
             self._reported.clear()
             self._list_topics(admin := self.new_admin(), address)
-            self._admin, self.has_connected = admin, True
+            self._admin = admin
+            self.has_connected = True
         return self._admin
 
     def new_admin(self) -> Any:
@@ -206,8 +207,10 @@ class FallbackClient(WireClient):
 
         If a later request takes long, a second one follows, which may reach another broker.
         """
-        started_s, timeout_s = time.monotonic(), self.settings.timeout_s
-        requests, waited_s = set[Future[Any]](), 0.0
+        started_s = time.monotonic()
+        timeout_s = self.settings.timeout_s
+        requests = set[Future[Any]]()
+        waited_s = 0.0
         while True:
             if len(requests) < (2 if waited_s > _SECOND_REQUEST_S and not unprobed else 1):
                 ask = partial(admin.list_topics, timeout=max(0.1, timeout_s - waited_s))
@@ -229,7 +232,8 @@ class FallbackClient(WireClient):
 
     def _raise_reported(self, unprobed: Address | None, *, is_late: bool) -> None:
         """librdkafka tells only its error callback why it cannot connect."""
-        reported, bootstrap = self._reported, self.settings.bootstrap
+        reported = self._reported
+        bootstrap = self.settings.bootstrap
         is_all_down = is_late or any(error.name() == "_ALL_BROKERS_DOWN" for error in reported)
         refused = next((error for error in reported if code_of(error) == AUTH_FAILED), None)
         is_suspect = reported and (is_all_down or refused)

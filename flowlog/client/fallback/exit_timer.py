@@ -61,7 +61,8 @@ class ExitTimer:
 
     def _add(self, delay_s: float, function: Any, argument: int) -> None:
         event = _Event(argument, 0, _SIGEV_THREAD, ctypes.cast(function, ctypes.c_void_p))
-        timer, clock = ctypes.c_void_p(), time.CLOCK_MONOTONIC
+        timer = ctypes.c_void_p()
+        clock = time.CLOCK_MONOTONIC
         if _library().timer_create(clock, ctypes.byref(event), ctypes.byref(timer)) == 0:
             self._timers.append((timer, _Setting(0, 0, int(delay_s), int(delay_s % 1 * 1e9))))
 

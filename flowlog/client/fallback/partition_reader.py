@@ -41,8 +41,10 @@ class EmptyBatches:
         """Whether a consumer may ignore this error."""
         if event.error().name() != "MSG_SIZE_TOO_LARGE":
             return False
-        part, offset = (event.topic(), event.partition()), int(event.offset())
-        last_offset, self._too_large_at[part] = self._too_large_at.get(part), offset
+        part = (event.topic(), event.partition())
+        offset = int(event.offset())
+        last_offset = self._too_large_at.get(part)
+        self._too_large_at[part] = offset
         return offset != last_offset
 
 
@@ -84,7 +86,8 @@ class KafkaPartitionReader:
         polled = Polled()
         records = [] if self._failure else self._consume(timeout_s, limit, polled)
         if self._failure is not None and not records:
-            failure, self._failure = self._failure, None
+            failure = self._failure
+            self._failure = None
             raise failure
         for topic, of_topic in groupby(records, Message.topic):  # They arrive in long runs.
             for number, run in groupby(of_topic, Message.partition):
@@ -110,7 +113,8 @@ class KafkaPartitionReader:
         return records
 
     def _handle_event(self, event: Any, polled: Polled) -> None:
-        error, part = event.error(), (event.topic(), event.partition())
+        error = event.error()
+        part = (event.topic(), event.partition())
         if error.name() == "_PARTITION_EOF":
             polled.ends[part] = event.offset()
         elif error.name() == "GROUP_AUTHORIZATION_FAILED":

@@ -46,7 +46,9 @@ class Translator:
         timeout_s: float,
     ) -> None:
         """`result`: waits for a future; it takes the margin beyond the time limit too."""
-        self.admin, self.consumer_of, self.result = admin, consumer_of, result
+        self.admin = admin
+        self.consumer_of = consumer_of
+        self.result = result
         self.limit = {"request_timeout": timeout_s}
         self.limits = {"operation_timeout": timeout_s, **self.limit}
         self.kafka: Any = import_module("confluent_kafka")
@@ -97,10 +99,8 @@ class Translator:
 
     def describe_topics(self, names: Collection[str]) -> Row:
         def fields(topic: Any) -> dict[str, Any]:
-            high, low = (
-                topic.topic_id.get_most_significant_bits(),
-                topic.topic_id.get_least_significant_bits(),
-            )
+            high = topic.topic_id.get_most_significant_bits()
+            low = topic.topic_id.get_least_significant_bits()
             number = (high % 2**64) << 64 | low % 2**64
             rows = [
                 _partition(
@@ -144,10 +144,8 @@ class Translator:
         return self.by_partition(futures, lambda found: {"low_watermark": found.low_watermark})
 
     def _list_offsets(self, request: Any) -> Row:
-        kind, level = (
-            self.kafka.admin.OffsetSpec,
-            self.kafka.IsolationLevel(request.isolation_level),
-        )
+        kind = self.kafka.admin.OffsetSpec
+        level = self.kafka.IsolationLevel(request.isolation_level)
         named = {-1: kind.latest(), -2: kind.earliest()}
         asked = self.partitions(request, "timestamp")
         specs = {
@@ -179,7 +177,8 @@ class Translator:
         return Row(results=[Row(configs=rows)])
 
     def _incremental_alter_configs(self, request: Any) -> None:
-        entry, operation = self.kafka.admin.ConfigEntry, self.kafka.admin.AlterConfigOpType
+        entry = self.kafka.admin.ConfigEntry
+        operation = self.kafka.admin.AlterConfigOpType
         changes = [
             entry(
                 setting.name,
@@ -231,7 +230,8 @@ class Translator:
 
     def _offset_fetch(self, request: Any) -> Row:
         """By a consumer: the AdminClient crashes on NOT_COORDINATOR (confluentinc/librdkafka#5040)."""
-        consumer, kind = self.consumer_of(request.group_id), self.kafka.TopicPartition
+        consumer = self.consumer_of(request.group_id)
+        kind = self.kafka.TopicPartition
         wanted = [
             kind(topic.name, number)
             for topic in request.topics

@@ -90,7 +90,8 @@ class WatchedConsumer:
     @contextmanager
     def in_callback(self) -> Iterator[None]:
         """The time in a rebalance callback is the worker's, and does not count for the poll."""
-        outer, self._call = self._call, None
+        outer = self._call
+        self._call = None
         try:
             yield
         finally:
@@ -119,7 +120,8 @@ class WatchedConsumer:
     def _run(
         self, limit_s: float, method: Callable[..., Any], *arguments: Any, **options: Any
     ) -> Any:
-        outer, self._call = self._call, _Call(limit_s)
+        outer = self._call
+        self._call = _Call(limit_s)
         try:
             return method(*arguments, **options)
         finally:

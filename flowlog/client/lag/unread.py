@@ -124,7 +124,8 @@ def _from_records(
     heads = _first_committed(cluster, to_read, timeout_s)
     found = {}
     for (partition, offset), start in starts.items():
-        head, end = heads.get((partition, start), start), ranges[partition].end
+        head = heads.get((partition, start), start)
+        end = ranges[partition].end
         count = max(0, end - max(start, head if isinstance(head, int) else head.offset))
         waited_s = None if count else 0.0
         if count and isinstance(head, ReceivedRecord) and head.has_append_time:
@@ -148,7 +149,8 @@ def _first_committed(
     If there is none, the last stable offset stands in its place.
     """
     found: dict[Position, ReceivedRecord | int] = {}
-    logs, deadline_s = ClusterLogs(cluster), time.monotonic() + timeout_s
+    logs = ClusterLogs(cluster)
+    deadline_s = time.monotonic() + timeout_s
     reader = BoundedReader(logs, {}, patience_s=inf, on_deleted=skip_deleted)
     # Describing a topic may be allowed where reading it is not.
     with closing(reader), suppress(ClientError):

@@ -43,7 +43,8 @@ class ConsumerLog:
 
     def take_skipped(self) -> dict[tuple[str, int], int]:
         """The offsets that were out of range since the last call, by topic and partition."""
-        skipped, self._skipped = self._skipped, {}
+        skipped = self._skipped
+        self._skipped = {}
         return skipped
 
 

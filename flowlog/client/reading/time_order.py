@@ -81,12 +81,15 @@ class TimeOrder:
 
     def take(self) -> list[Any]:
         """The messages whose turn has come, in order."""
-        due, self._due, self.due_bytes = self._due, [], 0
+        due = self._due
+        self._due = []
+        self.due_bytes = 0
         return due
 
     def _release(self, slowest: Partition | None) -> None:
         until_ms = self._waiting[slowest].latest_ms if slowest else 2**63
-        released, find = _Waiting(), bisect_right
+        released = _Waiting()
+        find = bisect_right
         for part, waiting in self._waiting.items():
             waiting.move(find(waiting.places_ms, until_ms), released)
             if part == slowest:  # It may bring more of this time, which precede later partitions.

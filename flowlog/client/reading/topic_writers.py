@@ -37,7 +37,8 @@ def _producers(cluster: Cluster, part: Partition, held: OffsetRange) -> set[int 
 
     None stands for records outside of transactions, and for those that the leader does not give.
     """
-    found, offset = set[int | None](), held.start
+    found = set[int | None]()
+    offset = held.start
     while offset < held.end:
         batches = list(fetch_batches(cluster, part, offset))
         if not batches or batches[-1].next_offset <= offset:

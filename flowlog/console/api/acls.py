@@ -77,7 +77,8 @@ def check(
     """What `flowlog acl check --operation All` says."""
     asker = {"principal": parse_principal(user), "host": parse_host(host)}
     with _admin(context) as admin:
-        acls, settings = admin.acls(), admin.authorizer_settings()
+        acls = admin.acls()
+        settings = admin.authorizer_settings()
     answers = explain_access(acls, settings, [Operation.ALL], _resources(resource, name), **asker)
     return {
         "answers": [answer._asdict() for answer in answers],

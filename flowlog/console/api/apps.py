@@ -99,7 +99,8 @@ def show_app(context: Context, name: Name) -> dict[str, Any]:
         )
         for worker in activity.workers
     )
-    read, task = {part.topic for part in group.lags}, graph.views_task
+    read = {part.topic for part in group.lags}
+    task = graph.views_task
     flows = [
         {
             "name": topic.name,
@@ -126,9 +127,11 @@ def show_app(context: Context, name: Name) -> dict[str, Any]:
 def _with_connectors(activity: AppActivity) -> Graph:
     """The graph with each connector's topic, and an edge from "source:NAME" or to "sink:NAME"."""
     graph = activity.graph
-    topics, edges = {topic.name: topic for topic in graph.topics}, list(graph.edges)
+    topics = {topic.name: topic for topic in graph.topics}
+    edges = list(graph.edges)
     for connector in activity.connectors:
-        own, end = f"{connector.kind}:{connector.name}", f"topic:{connector.topic}"
+        own = f"{connector.kind}:{connector.name}"
+        end = f"topic:{connector.topic}"
         role: TopicRole = "output" if connector.kind == "source" else "input"
         topics.setdefault(connector.topic, GraphTopic(end, connector.topic, role))
         edges.append(Edge(own, end) if connector.kind == "source" else Edge(end, own))

@@ -124,7 +124,8 @@ def list_replicas(
 
     Offline partitions come first, then those with a replica that is not in sync.
     """
-    state, folded = context.sampler.latest().state, search.casefold()
+    state = context.sampler.latest().state
+    folded = search.casefold()
     moves = {(move.topic, move.partition): move for move in state.moves}
     matching = sorted(
         (

@@ -50,7 +50,8 @@ def list_groups(
     offset: Count = 0,
     limit: Limit = 50,
 ) -> dict[str, Any]:
-    folded, known = search.casefold(), context.sampler.latest().read_groups()
+    folded = search.casefold()
+    known = context.sampler.latest().read_groups()
     groups = [sampled for name, sampled in known.items() if folded in name.casefold()]
     orders: Mapping[str, Any] = {
         "name": lambda sampled: sampled.summary.group_id.casefold(),

@@ -30,7 +30,8 @@ def list_operations(context: Context, app: Name) -> dict[str, Any]:
 
     The answer is the same for each version of an app.
     """
-    admin, name = admin_of(context.catalog), _name_of(context, app)
+    admin = admin_of(context.catalog)
+    name = _name_of(context, app)
     build = build_progress(admin, name)
     return {
         "operations": read_operations(admin, name, build),

@@ -59,7 +59,8 @@ def search(
     `next` is the `cursor` of the next page. A page may be short, or empty, and still have one.
     """
     parts, offline = _partitions(context, topic, partition)
-    ends, starts = end_offsets(context.cluster, parts), start_offsets(context.cluster, parts)
+    ends = end_offsets(context.cluster, parts)
+    starts = start_offsets(context.cluster, parts)
     visible = ends if uncommitted else last_stable_offsets(context.cluster, parts)
     if cursor:
         ranges = _parse_cursor(topic, cursor)
@@ -91,7 +92,8 @@ def show_record(
     parts, _ = _partitions(context, topic, partition)
     if not parts:
         raise ClientError(f"{topic}-{partition} has no leader", code="NOT_READY")
-    part, cluster = parts[0], context.cluster
+    part = parts[0]
+    cluster = context.cluster
     if start_offsets(cluster, parts)[part] <= offset < end_offsets(cluster, parts)[part]:
         with _scan(context, "", True, 1, backwards=False, whole=True) as scan:
             for record in scan.page({part: OffsetRange(offset, offset + 1)}).records:
@@ -131,7 +133,8 @@ def tail(
         while not context.closing.wait(TAIL_PAUSE_S):
             ends = read_ends(context.cluster, parts)
             page = scan.page({p: OffsetRange(seen[p], ends[p]) for p in parts}, TAIL_BUDGET_S)
-            seen, skipped = ends, sum(offsets.record_count for offsets in page.left.values())
+            skipped = sum(offsets.record_count for offsets in page.left.values())
+            seen = ends
             yield news(page.records, skipped) if page.records or skipped else b""
 
 
@@ -227,7 +230,8 @@ def _scan(
     backwards: bool,
     whole: bool = False,
 ) -> Iterator[Scan]:
-    decoder, folded = context.decoder, text.casefold()
+    decoder = context.decoder
+    folded = text.casefold()
     logs = ClusterLogs(context.cluster, committed_only=not uncommitted)
     with closing(BoundedReader(logs, {}, on_deleted=skip_deleted)) as reader:
         yield Scan(

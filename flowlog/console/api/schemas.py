@@ -49,7 +49,8 @@ def show_subject(
         if not registry.visible(context.actor, [name]):
             raise DeniedError(context.actor.name, subject_right(Operation.READ, name))
         try:
-            shown, numbers = registry.version(name, version or LATEST), registry.versions(name)
+            shown = registry.version(name, version or LATEST)
+            numbers = registry.versions(name)
         except RefusedError as error:
             if error.number in (Refusal.SUBJECT_NOT_FOUND, Refusal.VERSION_NOT_FOUND):
                 raise FlowlogError(str(error), code="NOT_FOUND") from None

@@ -141,7 +141,8 @@ def top(
 def follow(context: Context, app: Name, table: Name, last_id: str = "") -> Feed:
     """The worker's feed, without a snapshot. It ends with the worker, and the browser resumes it."""
     headers = {"accept": "text/event-stream"} | ({"last-event-id": last_id} if last_id else {})
-    address, path = _worker_of(context, app), f"{_path(table)}/changes"
+    address = _worker_of(context, app)
+    path = f"{_path(table)}/changes"
     with open_worker(
         context.settings, address, path, timeout_s=2 * KEEP_ALIVE_S, headers=headers
     ) as response:
@@ -153,7 +154,8 @@ def _ask(context: Context, app: str, path: str) -> bytes:
 
 
 def _ask_aggregate(context: Context, app: str, table: str, rest: str) -> bytes:
-    address, graph = _worker_of(context, app), _activity_of(context, app).graph
+    address = _worker_of(context, app)
+    graph = _activity_of(context, app).graph
     found = next(
         (listed for listed in graph.tables if listed.name == table and listed.events), None
     )

@@ -42,8 +42,10 @@ def list_topics(
     offset: Count = 0,
     limit: Limit = 50,
 ) -> dict[str, Any]:
-    topics, sample = context.catalog.recent().topics, context.sampler.peek()
-    rates, folded = sample.rates if sample else {}, search.casefold()
+    topics = context.catalog.recent().topics
+    sample = context.sampler.peek()
+    rates = sample.rates if sample else {}
+    folded = search.casefold()
     matching = [name for name in topics if folded in name.casefold()]
     names = [name for name in matching if internal or not is_internal(name)]
     orders: Mapping[str, Any] = {
@@ -115,12 +117,11 @@ def show_topic(context: Context, name: Name) -> dict[str, Any]:
 
     `letters_of`: the app whose dead letters it has.
     """
-    detail, sample = (
-        admin.describe_topic(context.cluster, name, partial=True),
-        context.sampler.peek(),
-    )
+    detail = admin.describe_topic(context.cluster, name, partial=True)
+    sample = context.sampler.peek()
     led = [Partition(name, partition.number) for partition in detail.partitions if partition.range]
-    stable, size_bytes = dict[Partition, int](), _partition_sizes(context, led)
+    stable = dict[Partition, int]()
+    size_bytes = _partition_sizes(context, led)
     with suppress(FlowlogError):  # The page shows these offsets as unknown.
         stable = last_stable_offsets(context.cluster, led)
     partitions = [

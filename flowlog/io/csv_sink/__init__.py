@@ -69,7 +69,8 @@ def jsonl(
 def _sink(
     path: str | os.PathLike[str], spelling: Spelling, key: KeyNames, timestamp: str | None
 ) -> Sink:
-    text, form = os.fspath(path), spelling.form
+    text = os.fspath(path)
+    form = spelling.form
     if text in ("", "-") or text.endswith(("/", ".gz")) or "://" in text:
         raise ConfigError(
             f"fl.io.{form} writes one uncompressed file on this machine, and {text!r} names none",
@@ -130,7 +131,8 @@ class _FileSink:
     def draft(
         self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
     ) -> Iterator[Draft]:
-        file, form = self._file(), self._format(run)
+        file = self._file()
+        form = self._format(run)
         if (key := ("file", file.path)) not in shared:
             shared[key] = DraftedFile(file)
         try:

@@ -86,7 +86,8 @@ class LineFormat:
             raise BadRowError(str(error)) from None
 
     def _lines_of(self, cells: Sequence[Sequence[Any]]) -> list[bytes]:
-        names, spelling = self.shape.names, self.shape.spelling
+        names = self.shape.names
+        spelling = self.shape.spelling
         if spelling.form == "jsonl":
             objects = (dict(zip(names, row, strict=True)) for row in zip(*cells, strict=True))
             return json_lines(objects).splitlines(keepends=True)

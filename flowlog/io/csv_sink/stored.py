@@ -113,7 +113,8 @@ class StoredFile:
     def __init__(self, path: str) -> None:
         self.path = Path(os.path.realpath(path))
         self.folder = self.path.with_name(f".{self.path.name}.flowlog")
-        self._state, self._staged = self.folder / "state", self.folder / "staged"
+        self._state = self.folder / "state"
+        self._staged = self.folder / "staged"
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -244,7 +245,8 @@ class StoredFile:
 
     def _decide(self, state: _State) -> tuple[Version | None, int]:
         """The version that counts, and how many bytes of an unfinished append follow it."""
-        current, coming = state.current, state.coming
+        current = state.current
+        coming = state.coming
         if coming is None:
             return current, 0
         if not state.is_appending:

@@ -29,7 +29,8 @@ class Edit:
     """The changes to a file that are not saved yet."""
 
     def __init__(self, file: StoredFile, found: Found) -> None:
-        self._file, self.found = file, found
+        self._file = file
+        self.found = found
         version = found.version
         self.offsets: Offsets = dict(version.offsets) if version else {}
         self.row_count = version.row_count if version else 0
@@ -46,8 +47,12 @@ class Edit:
         self._added.close()
 
     def clear(self) -> None:
-        self.offsets, self.row_count, self._lines = {}, 0, None
-        self._shape, self._kept, self._is_refused = None, None, False
+        self.offsets = {}
+        self.row_count = 0
+        self._lines = None
+        self._shape = None
+        self._kept = None
+        self._is_refused = False
         self._drop_added()
 
     def fit(self, form: LineFormat) -> None:
@@ -67,7 +72,9 @@ class Edit:
             return
         if self._shape is not None and self.row_count:
             raise ConnectorError(f"{path} {_difference(self._shape, form.shape)}", hint=WRITE_ANEW)
-        self._shape, self._kept, self._needs_rewrite = form.shape, None, True
+        self._shape = form.shape
+        self._kept = None
+        self._needs_rewrite = True
 
     def take(self, sink_id: str, batch: SinkBatch, form: LineFormat) -> None:
         """Add a batch to the edit. See `SinkWriter.write`."""
@@ -86,7 +93,9 @@ class Edit:
 
     def save(self) -> None:
         """Write the changes. The caller holds the file's lock, and `found` must still be true."""
-        file, found, kept = self._file, self.found, self._kept
+        file = self._file
+        found = self.found
+        kept = self._kept
         if self._shape is None:
             return
         if self._needs_rewrite:
@@ -98,7 +107,8 @@ class Edit:
                 self.found = file.append(found, version, self._added)
             else:
                 self.found = file.move_offsets(found, version)
-        self._kept, self._needs_rewrite = self.found.version, False
+        self._kept = self.found.version
+        self._needs_rewrite = False
         self._drop_added()
 
     def _change(self, changes: Mapping[bytes, bytes | None]) -> None:
@@ -137,7 +147,9 @@ class FileWriter:
         self, editing: Callable[[], AbstractContextManager[Edit]], run: SinkRun, form: LineFormat
     ) -> None:
         """Create the file with its header. Raises ConnectorError as `Edit.fit` does."""
-        self._editing, self._run, self._form = editing, run, form
+        self._editing = editing
+        self._run = run
+        self._form = form
         self._stored()
 
     def stored_offsets(self) -> Mapping[int, int]:
@@ -202,7 +214,8 @@ class LiveFile:
                 raise
 
     def close(self) -> None:
-        edit, self._edit = self._edit, None
+        edit = self._edit
+        self._edit = None
         if edit is not None:
             edit.close()
 

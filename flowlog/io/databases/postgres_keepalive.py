@@ -41,7 +41,8 @@ def server_statements(given: Mapping[str, str], server_version: int, *, is_local
     values = {f"tcp_{name}": value for name, value in _keepalives().items()}
     if server_version >= _USER_TIMEOUT_FROM:
         values["tcp_user_timeout"] = keepalive.silence_s() * 1000
-    own, command = given.get("options", "").replace("-", "_"), "SET LOCAL" if is_local else "SET"
+    own = given.get("options", "").replace("-", "_")
+    command = "SET LOCAL" if is_local else "SET"
     return "".join(
         f"{command} {name} = {value};" for name, value in values.items() if name not in own
     )

@@ -140,7 +140,8 @@ class _FileSource:
         value_type = value.type if isinstance(value, Serde) else value
         decode = finite_decoder(json_serde(value_type))
         key_type, key_of = _key_reader(key, value_type)
-        form, on_change = options.get("format"), options.get("on_change")
+        form = options.get("format")
+        on_change = options.get("on_change")
         if form not in (None, *typing.get_args(Format)):
             raise ConfigError(
                 f"{form!r} is not a format", hint="give csv, jsonl, json, parquet or lines"

@@ -147,7 +147,8 @@ class RowReader:
 
         Unless the format says so, an array holds the rows only if a row cannot be an array.
         """
-        encoding, max_bytes = self._options.encoding, self._options.max_line_bytes
+        encoding = self._options.encoding
+        max_bytes = self._options.max_line_bytes
         members = self._type.items if self._type.kind == "union" else [self._type]
         takes_objects = all(
             member.kind in ("record", "map") and member.form == "object" for member in members
@@ -222,7 +223,8 @@ class RowReader:
 
     def _places(self, names: Sequence[str], path: str) -> list[tuple[int, DataField]]:
         """Each field's column. A field with a default may lack one, unless it may have been renamed."""
-        places, missing = [], []
+        places = []
+        missing = []
         for field, headers in self._fields:
             indexes = next(filter(None, (places_of(header, names) for header in headers)), [])
             if len(indexes) > 1:

@@ -86,19 +86,25 @@ class OpenFile:
         self._raws: list[bytes] = []
         self._at = 0
         """The index of the next row in the current block, whose rows are `_raws`."""
-        self._count, self._good_count, self._digest = 0, 0, hashlib.sha256()
+        self._digest = hashlib.sha256()
+        self._count = 0
+        self._good_count = 0
 
     def _advance(self, most: int) -> range:
         """Take rows of one block, and return their indexes. There are none at the end of the file."""
         while self._at == len(self._raws):
             if (block := next(self._blocks, None)) is None:
                 return range(0)
-            self._numbers, self._to_json = block.numbers, cache(block.to_json)
-            self._raws, self._at, self._respelled = block.raws(), 0, block.respelled
+            self._numbers = block.numbers
+            self._to_json = cache(block.to_json)
+            self._raws = block.raws()
+            self._at = 0
+            self._respelled = block.respelled
         taken = range(self._at, min(self._at + most, len(self._raws)))
         text = b"\n".join([*self._raws[taken.start : taken.stop], b""])
         self._digest.update(text)
-        self._at, self._count = taken.stop, self._count + len(taken)
+        self._at = taken.stop
+        self._count += len(taken)
         self._size_bytes += len(text)
         return taken
 
@@ -126,7 +132,9 @@ class OpenFile:
         """The next records and bad rows, and the position after them."""
         records: list[Any] = []
         bad_rows: list[BadRow] = []
-        end, self._size_bytes, is_done = self._count + CHUNK_ROWS, 0, False
+        end = self._count + CHUNK_ROWS
+        self._size_bytes = 0
+        is_done = False
         while self._count < end and (self._size_bytes <= CHUNK_BYTES or self._count < MISFIT_ROWS):
             if is_done := not (taken := self._advance(end - self._count)):
                 break
@@ -150,7 +158,8 @@ class OpenFile:
         return records, bad_rows, position
 
     def _convert(self, taken: range, records: list[Any], bad_rows: list[BadRow]) -> None:
-        record_of, (values, errors) = self._reading.record_of, self._to_json()
+        record_of = self._reading.record_of
+        values, errors = self._to_json()
         if self._form in ("json", "jsonl"):
             self._field_names.sample(values[index] for index in taken if index not in errors)
         for index in taken:

@@ -72,13 +72,17 @@ class FolderReader:
     """The reader for one run of the source, which watches a pattern's files and reads new rows."""
 
     def __init__(self, reading: Reading, run: SourceRun, *, is_quiet: bool = False) -> None:
-        self._reading, self._run, self._is_quiet = reading, run, is_quiet
+        self._reading = reading
+        self._run = run
+        self._is_quiet = is_quiet
         self._warnings = ProblemWarnings(run.report_unreadable)
         self._positions = msgspec.convert(dict(run.positions), dict[str, Position])
         self._found: dict[str, tuple[str, Stamp]] = {}
         """The path and the stamp of each file of the last listing, in the order in which they are read."""
-        self._earlier, self._is_whole = set[str](), True
-        """As of that listing, the files before one that was read; and whether none that was read is gone."""
+        self._earlier = set[str]()
+        """As of that listing, the files before one that was read."""
+        self._is_whole = True
+        """Whether that listing still has every file that was read."""
         self._seen: dict[str, tuple[Stamp | None, float]] = {}
         """Each file's stamp, None if it is missing, and since when it has been so."""
         self._set_aside: dict[str, tuple[Stamp, str]] = {}
@@ -155,7 +159,8 @@ class FolderReader:
         problems: Problems = {}
         readable = tried = 0
         for path, status in self._reading.pattern.find(problems).items():
-            name, stamp = path_text(path), Stamp.of(status)
+            name = path_text(path)
+            stamp = Stamp.of(status)
             known = self._positions.get(name)
             is_read = known is not None and known.is_done and known.stamp == stamp
             with noting_problem(path, problems), open(path, "rb") as file:
@@ -253,7 +258,8 @@ class FolderReader:
 
         A file that is missing has probably been renamed if an unread one has its time.
         """
-        known, names = self._positions, list(self._found)
+        known = self._positions
+        names = list(self._found)
         read = (index for index, name in enumerate(names) if name in known and known[name].rows)
         self._earlier = set(names[: max(read, default=0)])
         times = {self._found[name][1].modified_ns for name in names if not self._is_read(name)}
@@ -301,7 +307,8 @@ class FolderReader:
         if self._run.is_awaited:
             for name, reason in sorted(left_out.items()):
                 log.warning(_LEFT_OUT, self._run.name, name, reason)
-        self._has_ended_backlog, self._backlog = True, set()
+        self._has_ended_backlog = True
+        self._backlog = set()
         return True
 
     def _has_read_all(self) -> bool:
@@ -319,7 +326,8 @@ class FolderReader:
 
     def _note_stamps(self, stamps: dict[str, Stamp]) -> None:
         """Note since when each file is unchanged, by our own clock: a file server's may differ."""
-        before, now_s = self._seen, time.monotonic()
+        before = self._seen
+        now_s = time.monotonic()
         self._seen = {}
         for name in stamps.keys() | self._positions.keys():
             is_same = name in before and before[name][0] == stamps.get(name)
@@ -411,7 +419,8 @@ class FolderReader:
         changed = [
             name for name in known if known[name].modified_ns != self._found[name][1].modified_ns
         ]
-        moved, self._rewritten = [*missing, *changed], set()
+        moved = [*missing, *changed]
+        self._rewritten = set()
         # A file whose earlier content may have moved to another name comes last.
         times = {stamp.modified_ns for _, stamp in self._found.values()}
         last = {name for name in changed if known[name].modified_ns in times}
@@ -435,7 +444,8 @@ class FolderReader:
         if self._reason_to_leave(name) == STILL_OPEN and is_open_for_writing(file):
             return
         self._set_aside.pop(name, None)
-        opened, known = OpenFile(self._reading, file, name, stamp), self._positions.get(name)
+        opened = OpenFile(self._reading, file, name, stamp)
+        known = self._positions.get(name)
         # A renamed file has settled before. If it waited, a new one could take its old position.
         is_renamed = any(self._positions[old].stamp[:2] == stamp[:2] for old in moved)
         if opened.is_open and not (is_renamed or self._has_settled(name, OPEN_LINE_FACTOR)):
@@ -471,7 +481,8 @@ class FolderReader:
 
         `moved` has the names whose files may have been renamed.
         """
-        name, changes = file.name, dict[str, Position | None]()
+        name = file.name
+        changes = dict[str, Position | None]()
         known = start = self._positions.get(name)
         if known is not None and known.damaged and not known.rows:
             known = start = None
@@ -500,7 +511,8 @@ class FolderReader:
                 if may_be_same and (yield from file.skip(old)):
                     log.info("%s was read as %s", name, old_name)
                     moved.remove(old_name)
-                    changes[old_name], start = None, old
+                    changes[old_name] = None
+                    start = old
                     break
             if start is None:
                 start = yield from self._skip_forgotten(file)
@@ -516,7 +528,9 @@ class FolderReader:
     def _read_rest(
         self, file: OpenFile, start: Position | None, changes: Mapping[str, Position | None]
     ) -> Chunks:
-        name, has_records, table = file.name, False, self._run.table
+        name = file.name
+        has_records = False
+        table = self._run.table
         while True:
             records, bad_rows, position = file.take()
             if start and start.is_done and position.rows > start.rows:
@@ -561,7 +575,8 @@ class FolderReader:
 
         It is asked once for each save of a file; see `SourceRun.defers`.
         """
-        name, defers = file.name, self._run.defers
+        name = file.name
+        defers = self._run.defers
         if defers is None or self._accepted.get(name) == file.stamp:
             return False
         kind: Any = "corrected" if is_corrected else "earlier" if name in self._earlier else "added"

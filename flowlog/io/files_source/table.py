@@ -37,7 +37,10 @@ class FileTable:
         files: Mapping[str, tuple[str, Stamp]],
         saved: Collection[str],
     ) -> None:
-        self._reading, self._table, self._files, self._saved = reading, table, files, saved
+        self._reading = reading
+        self._table = table
+        self._files = files
+        self._saved = saved
         self.positions: dict[str, Position] = {}
         self.bad_rows: list[BadRow] = []
 
@@ -55,7 +58,8 @@ class FileTable:
     def _records(self) -> Iterator[Any]:
         for name, (path, stamp) in self._files.items():
             with open(path, "rb") as file, explained_errors(file, name, stamp):
-                opened, position = OpenFile(self._reading, file, name, stamp), None
+                opened = OpenFile(self._reading, file, name, stamp)
+                position = None
                 while position is None or not position.is_done:
                     records, bad_rows, position = opened.take()
                     yield from records

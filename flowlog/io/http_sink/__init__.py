@@ -185,7 +185,8 @@ class _Writer:
     def write(self, batch: SinkBatch) -> None:
         if not batch.rows:
             return
-        prefix, first = f"{self._prefix}-{batch.partition}", batch.rows[0]
+        prefix = f"{self._prefix}-{batch.partition}"
+        first = batch.rows[0]
         batch_headers = {
             "content-type": "application/json",
             "idempotency-key": f"{prefix}-{first.offset}",
@@ -227,11 +228,10 @@ class _Writer:
     def _error_of(
         self, partition: int, response: HttpResponse, text: str, batch_headers: HttpHeaders
     ) -> Exception:
-        status, header = response.status, response.getheader
-        error_class, patience_s = (
-            class_of_status(status),
-            _PROCESSING_TIMEOUTS * self._sink.timeout_s,
-        )
+        status = response.status
+        header = response.getheader
+        error_class = class_of_status(status)
+        patience_s = _PROCESSING_TIMEOUTS * self._sink.timeout_s
         if 300 <= status < 400:
             text = "a redirect is not followed: give the final URL"
         elif status == 409 and self._requests.may_explain_conflict(partition, patience_s):

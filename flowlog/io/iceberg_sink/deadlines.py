@@ -43,7 +43,8 @@ def open_catalog(name: str, properties: Mapping[str, str]) -> Any:
 
 def with_timeouts(uri: str) -> str:
     """A SQL catalog's URI with those of its driver's timeouts that it lacks."""
-    scheme, (_, separator, query) = uri.partition("://")[0], uri.rpartition("@")[2].partition("?")
+    scheme = uri.partition("://")[0]
+    _, separator, query = uri.rpartition("@")[2].partition("?")
     given = dict(parse_qsl(query))
     if scheme in _WITH_LIBPQ:
         added = client_settings(given)

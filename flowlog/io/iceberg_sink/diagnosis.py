@@ -31,7 +31,8 @@ def diagnose_table(
             hint = "create its folder, and let the workers' user write to it"
             yield Diagnosis("failed", f"the catalog {file} cannot be created", hint)
             return
-        changed["uri"], state = "sqlite://", "will be created"
+        changed["uri"] = "sqlite://"
+        state = "will be created"
     else:
         state = "answers"
     with closing(Connection(catalog, {**properties, **changed})) as connection:

@@ -29,7 +29,8 @@ class FileChanges:
 
 def write_files(table: Any, rows: Any, keys: Any | None) -> FileChanges:
     """Write `rows`, and copy the files that hold any of `keys` without those. Both are Arrow tables."""
-    changes, waiting = FileChanges(), [rows]
+    changes = FileChanges()
+    waiting = [rows]
 
     def flush() -> None:
         if filled := [part for part in waiting if part.num_rows]:
@@ -56,8 +57,10 @@ def _range_of(keys: Any) -> Any:
     bounds = AlwaysTrue()
     for column, values in zip(keys.schema, keys.columns, strict=True):
         if column.type in (pa.int32(), pa.int64(), pa.string(), pa.timestamp("us", "UTC")):
-            ends, term = pc.min_max(values).as_py(), Reference(column.name)
-            low, high = GreaterThanOrEqual(term, ends["min"]), LessThanOrEqual(term, ends["max"])
+            ends = pc.min_max(values).as_py()
+            term = Reference(column.name)
+            low = GreaterThanOrEqual(term, ends["min"])
+            high = LessThanOrEqual(term, ends["max"])
             bounds = And(bounds, low, high)
     return bounds
 

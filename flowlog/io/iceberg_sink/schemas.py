@@ -56,10 +56,8 @@ def _iceberg_type(arrow_type: Any, ids: Iterator[int]) -> Any:
         )
         return types.StructType(*fields)
     if pa.types.is_map(arrow_type):
-        key, item = (
-            _iceberg_type(arrow_type.key_type, ids),
-            _iceberg_type(arrow_type.item_type, ids),
-        )
+        key = _iceberg_type(arrow_type.key_type, ids)
+        item = _iceberg_type(arrow_type.item_type, ids)
         return types.MapType(next(ids), key, next(ids), item, value_required=False)
     if pa.types.is_list(arrow_type):
         return types.ListType(
@@ -76,14 +74,13 @@ def arrow_schema(name: str, stored: Any, columns: Sequence[Column], key_count: i
     Raises:
         ConnectorError: it does not take them.
     """
-    fields, problems = [], []
+    fields = []
+    problems = []
     rest = {field.name: field for field in stored.fields}
     usual = schema_of(columns, {}, "iceberg")
     for index, (column, field) in enumerate(zip(columns, usual, strict=True)):
-        stored_field, own_type = (
-            rest.pop(column.name, None),
-            field.type if column.kind == "json" else column.kind,
-        )
+        stored_field = rest.pop(column.name, None)
+        own_type = field.type if column.kind == "json" else column.kind
         if stored_field is None:
             problems.append(f"it has no column {column.name!r} ({own_type})")
             continue

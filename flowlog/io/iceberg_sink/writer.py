@@ -84,7 +84,8 @@ class IcebergWriter:
         self._rolled_back: set[int] = set()
         """The ids of the snapshots whose loss it has reported."""
         self._columns = TableColumns(name, run, options)
-        self._layout, self._key_count = self._columns.layout, self._columns.key_count
+        self._layout = self._columns.layout
+        self._key_count = self._columns.key_count
         checks_keys = run.is_table and self._layout.may_have_equal_keys
         self._key_owners = (
             RememberedOwners(f"the Iceberg table {self._name}") if checks_keys else None
@@ -157,14 +158,16 @@ class IcebergWriter:
         ]
         if self._key_owners:
             changes = self._key_owners.claim(list(map(KeyChange.of, keys, keys, values)))
-            keys, values = [change.key for change in changes], [change.row for change in changes]
+            keys = [change.key for change in changes]
+            values = [change.row for change in changes]
         last = dict(zip(keys, values, strict=True))
         return [row for row in last.values() if row is not None], list(last)
 
     def _write_files(
         self, table: Any, rows: list[tuple[Any, ...]], keys: list[tuple[Any, ...]]
     ) -> FileChanges:
-        columns, count = self._layout.columns, self._key_count
+        columns = self._layout.columns
+        count = self._key_count
         schema = self._columns.arrow_schema(table)
         convert = partial(table_of, is_legacy=_is_legacy(table))
         removed = convert(columns[:count], pa.schema(list(schema)[:count]), keys) if keys else None

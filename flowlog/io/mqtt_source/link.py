@@ -109,7 +109,8 @@ class MqttLink:
 
     def connect(self) -> bool:
         """Log in. Returns whether the server had the session."""
-        source, server = self._source, self._source.server
+        source = self._source
+        server = self._source.server
         if server.has_tls:
             try:
                 self._client.tls_set(source.ca, source.certificate)
@@ -178,7 +179,8 @@ class MqttLink:
             size_bytes += sum(len(message.payload) for message in self._messages[count:])
             count = len(self._messages)
             self._poll(0)
-        messages, self._messages = self._messages, []
+        messages = self._messages
+        self._messages = []
         return messages
 
     def acknowledge(self, messages: Iterable[paho.MQTTMessage]) -> None:

@@ -70,7 +70,8 @@ def resources(source: Mqtt, run: SourceRun) -> list[OutsideResource]:
 
 def diagnose(source: Mqtt, run: SourceRun) -> Iterator[Diagnosis]:
     """Log in and subscribe under another client id, in a session that ends with the connection."""
-    client_id, filters = f"{_client_id(source, run)}-{uuid4().hex[:6]}", FilterSet(source.filters)
+    client_id = f"{_client_id(source, run)}-{uuid4().hex[:6]}"
+    filters = FilterSet(source.filters)
     # A server may name sessions after their user. A clean start would then erase the source's.
     with closing(MqttLink(source, client_id)) as link:
         is_taken_over = link.connect()
@@ -144,8 +145,10 @@ class Session:
 
     def begin(self) -> Iterator[Chunk[str, Any]]:
         """Connect, and make the subscriptions match the filters."""
-        positions, wanted = self._run.positions, self._filters.subscriptions
-        is_present, is_known = self._link.connect(), positions.get("session") == self._client_id
+        positions = self._run.positions
+        wanted = self._filters.subscriptions
+        is_present = self._link.connect()
+        is_known = positions.get("session") == self._client_id
         if is_known and not is_present:
             # Stopping would bring nothing back, and would lose the messages that follow too.
             note_loss("source")
@@ -218,7 +221,8 @@ class Session:
             self._note_takeover()
 
     def _note_takeover(self) -> None:
-        times, now_s = _takeovers[self._client_id], time.monotonic()
+        times = _takeovers[self._client_id]
+        now_s = time.monotonic()
         times[:] = [time_s for time_s in times if now_s - time_s < _TAKEOVER_PERIOD_S] + [now_s]
         if len(times) >= _TAKEOVERS_MAX:
             times.clear()
@@ -243,7 +247,9 @@ class Session:
         )
 
     def _record_of(self, message: paho.MQTTMessage) -> Rec[str, Any] | BadRow:
-        serde, topic, payload = self._run.serde, message.topic, bytes(message.payload)
+        serde = self._run.serde
+        topic = message.topic
+        payload = bytes(message.payload)
         if not payload and serde.type not in (str, bytes):  # MQTT's way to clear a topic
             return rec(None, key=topic)
         try:
@@ -262,7 +268,8 @@ class Session:
         """A message that no filter matches, or that arrives twice, hints at an old subscription."""
         for message in messages:
             topic = message.topic
-            last, self._last_message = self._last_message, (topic, bytes(message.payload))
+            last = self._last_message
+            self._last_message = (topic, bytes(message.payload))
             is_suspect = last == self._last_message or not self._filters.matches(topic)
             if is_suspect and topic not in self._swept_topics:
                 self._sweep(topic)

@@ -60,7 +60,8 @@ class PartitionCommits:
 
     def recover(self) -> int | None:
         """Finish the newest commit, and return its next offset. None if nothing was written."""
-        commits, self.checksum = _commits_in(self._store.sizes(self._folder)), 0
+        commits = _commits_in(self._store.sizes(self._folder))
+        self.checksum = 0
         if not commits:  # They may have been deleted.
             files = [
                 name for name in self._store.sizes("", self._prefix) if name.endswith(".parquet")
@@ -81,7 +82,8 @@ class PartitionCommits:
         Raises:
             RuntimeError: another worker has gone on from `first`.
         """
-        store, folder = self._store, self._folder
+        store = self._store
+        folder = self._folder
         staged = f"{first:020}-{next_offset:020}-{uuid.uuid4().hex}.{checksum}.staged"
         commit = f"{first:020}.commit"
         if content is not None:

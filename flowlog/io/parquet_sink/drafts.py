@@ -66,7 +66,8 @@ class FolderDraft:
     """
 
     def __init__(self, store: ObjectStore, sink_id: str = "") -> None:
-        self.name, self._store = store.name, store
+        self.name = store.name
+        self._store = store
         self._app_prefix = f"{_DRAFT}{short_id(sink_id.partition('/')[0])}-"
         self._draft = self._app_prefix + uuid.uuid4().hex
         self._numbers = count()

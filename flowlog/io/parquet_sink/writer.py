@@ -147,7 +147,8 @@ def _folder_schema(content: bytes, columns: tuple[Column, ...], options: ColumnO
     schema = schema_of(columns, options.decimals)
     legacy = schema_of([column.legacy() for column in columns], {})
     others = [field for field in legacy if field.name not in options.decimals]
-    wanted, stored = _type_names(schema), json.loads(content)
+    wanted = _type_names(schema)
+    stored = json.loads(content)
     for field in others:
         if stored.get(field.name) == _type_name(field.type):
             schema = schema.set(schema.get_field_index(field.name), field)

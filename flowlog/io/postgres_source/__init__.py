@@ -63,7 +63,8 @@ def postgres[V](
     Raises:
         ConfigError: an argument is not valid, or the extra `postgres` is missing.
     """
-    parsed, fields = DatabaseUrl(url), field_annotations(value)
+    parsed = DatabaseUrl(url)
+    fields = field_annotations(value)
     if parsed.dialect != "postgresql":
         raise ConfigError(f"fl.io.postgres cannot read {parsed}", hint="use postgresql://...")
     if not fields:

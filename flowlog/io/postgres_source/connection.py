@@ -120,7 +120,9 @@ class Command:
 
     def read(self) -> tuple[list[bytes], bool]:
         """The COPY's next messages, and whether they fill a chunk. Waits briefly for the first."""
-        take, size_bytes, may_wait = self._libpq.get_copy_data, 0, True
+        take = self._libpq.get_copy_data
+        size_bytes = 0
+        may_wait = True
         messages: list[bytes] = []
         while size_bytes < CHUNK_BYTES and len(messages) < CHUNK_MESSAGES:
             length, data = take(1)

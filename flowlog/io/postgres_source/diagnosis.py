@@ -46,7 +46,8 @@ def diagnose(source: PostgresSource, run: SourceRun) -> Iterator[Diagnosis]:
         catalog.check_server(connection)
         server = continuity.identify(source.url)
         yield Diagnosis("ok", f"{source.url} allows logical replication")
-        setup, table = SourceSetup(source, run, connection), describe(source, connection)
+        setup = SourceSetup(source, run, connection)
+        table = describe(source, connection)
         yield Diagnosis("ok", f"table {table.name} has the primary key and the columns")
         for name in rounded_columns(connection, table, source.value_type):
             yield Diagnosis(
@@ -67,7 +68,8 @@ def diagnose(source: PostgresSource, run: SourceRun) -> Iterator[Diagnosis]:
 def _check_positions(
     setup: SourceSetup, table: catalog.Table, server: continuity.ServerHistory
 ) -> Iterator[Diagnosis]:
-    connection, (origin, progress) = setup.connection, stored_in(setup.run.positions)
+    connection = setup.connection
+    origin, progress = stored_in(setup.run.positions)
     continuity.check_log(connection, server, origin, progress)
     slots.existing_lsn(connection, origin.slot)
     continuity.check_origin(connection, table, origin, progress.empty_partitions)

@@ -88,7 +88,8 @@ class LogComparison:
                 raise self._error("has changes before the source's position that were never read")
             if self._expected not in (None, commit):
                 raise self._error("lacks the last transaction that was read")
-            self._expected, self._is_in_transaction = None, True
+            self._expected = None
+            self._is_in_transaction = True
             self.is_done = commit[0] >= self._end_lsn
         elif kind == _COMMITS:
             self._is_in_transaction = False
@@ -130,7 +131,8 @@ class Decoder:
 
         Raises MissedChangesError at a change that records cannot express. Earlier ones stand.
         """
-        progress, oid = self._progress, _NO_OID
+        progress = self._progress
+        oid = _NO_OID
         for message in messages:
             if message[0] != _DATA:
                 self._keep_alive(message)
@@ -182,9 +184,13 @@ class Decoder:
     def _begin(self, commit_lsn: int, time_us: int, xid: int) -> None:
         progress = self._progress
         if commit_lsn != progress.open_lsn:
-            progress.open_lsn, progress.open_count = commit_lsn, 0
-        self.is_in_transaction, self._count, self._seen_from = True, 0, None
-        progress.last_commit, self._xid = (commit_lsn, time_us, xid), xid
+            progress.open_lsn = commit_lsn
+            progress.open_count = 0
+        self.is_in_transaction = True
+        self._count = 0
+        self._seen_from = None
+        progress.last_commit = (commit_lsn, time_us, xid)
+        self._xid = xid
         self._time_ms = _EPOCH_MS + time_us // 1000
         self._lsn = max(commit_lsn, progress.snapshot_lsn)
         if commit_lsn > progress.overlap_lsn:
@@ -198,7 +204,8 @@ class Decoder:
     def _relation(self, message: bytes) -> None:
         """Note the table's columns, as of the changes that follow."""
         position = message.index(0, message.index(0, _BODY + 4) + 1) + 2
-        count, position = int.from_bytes(message[position : position + 2]), position + 2
+        count = int.from_bytes(message[position : position + 2])
+        position += 2
         columns: dict[str, tuple[int, int]] = {}
         identity = set()
         for place in range(count):
@@ -209,7 +216,8 @@ class Decoder:
                 identity.add(name)
             position = end + 1 + _COLUMN_TYPE.size
         shows_old_key = all(column.name in identity for column in self._table.key)
-        places, problem = [], ""
+        places = []
+        problem = ""
         for column in self._table.columns:
             place, type_oid = columns.get(column.name, (0, None))
             places.append(place)
@@ -232,11 +240,14 @@ class Decoder:
             raise self._error("has a replica identity without its primary key")
         if not self.changes or self.changes[-1][0] != self._seen_from:
             self.changes.append((self._seen_from, []))
-        changes, time_ms = self.changes[-1][1], self._time_ms
+        changes = self.changes[-1][1]
+        time_ms = self._time_ms
         cells, position = _tuple_at(message, _BODY + 5)
-        row, old = self._pick(cells), None
+        row = self._pick(cells)
+        old = None
         if kind == _UPDATE and message[_BODY + 4] != _NEW:
-            old, row = row, self._pick(_tuple_at(message, position + 1)[0])
+            old = row
+            row = self._pick(_tuple_at(message, position + 1)[0])
         if _UNCHANGED in row:
             row = self._completed(row, old)
         if old is not None and self._key_of(old) != self._key_of(row):
@@ -267,7 +278,8 @@ class Decoder:
 def _tuple_at(message: bytes, position: int) -> tuple[list[Any], int]:
     """The cells of a row, and where they end."""
     cells: list[Any] = []
-    count, position = message[position] << 8 | message[position + 1], position + 2
+    count = message[position] << 8 | message[position + 1]
+    position += 2
     for _ in range(count):
         kind = message[position]
         if kind == _TEXT:

@@ -25,7 +25,8 @@ from .connection import Connection, alter, one_row
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
-_FULL, _DEFAULT = "f", "d"
+_FULL = "f"
+_DEFAULT = "d"
 _CHECKS_GENERATED_FROM: Final = 180_000
 _WITH_GENERATED: Final = "(publish_generated_columns = stored)"
 _IDENTITY: Final = """
@@ -99,7 +100,8 @@ def plan(connection: Connection, table: Table, slot: str, owner: str) -> Publish
     statements: list[str] = []
     undo: list[str] = []
     warnings: list[str] = []
-    notes, identities = ownership.notes(connection), {}
+    notes = ownership.notes(connection)
+    identities = {}
     # Of several sources on one table, the last that is removed restores the identity.
     noted = {
         name: identity for note in notes.values() for name, identity in note.identities.items()

@@ -162,7 +162,8 @@ class _Reader:
         was_empty = self._progress.empty_partitions
         # This comes first, so that the catalog shows that they were still attached.
         empty = was_empty | partitions.find_empty(self._connection, checked)
-        table, before = describe(self._setup.source, self._connection), self._origin
+        table = describe(self._setup.source, self._connection)
+        before = self._origin
         now = continuity.check_origin(self._connection, table, before, was_empty)
         if added := [
             partition for partition in table.partitions if partition.oid not in before.partitions
@@ -195,7 +196,8 @@ class _Reader:
         self._progress.empty_partitions -= oids
 
     def _follow(self, until_lsn: float = inf) -> Chunks:
-        slot, progress = self._origin.slot, self._progress
+        slot = self._origin.slot
+        progress = self._progress
         assert progress.last_commit is not None
         high, low = divmod(min(progress.lsn, progress.last_commit[0]), 1 << 32)
         with connect(self._url, replication="database") as replication:
@@ -218,7 +220,8 @@ class _Reader:
         slot_lsn = reported_lsn = slots.check_slot(
             self._connection, self._origin.slot, progress.lsn
         )
-        decoder, comparison = Decoder(self._table, progress), LogComparison(progress, slot_lsn)
+        decoder = Decoder(self._table, progress)
+        comparison = LogComparison(progress, slot_lsn)
         self._confirmed_lsn = progress.lsn
         self._written_lsn = max(progress.open_lsn, progress.snapshot_lsn)
         reported_s = checked_s = time.monotonic()
@@ -230,7 +233,9 @@ class _Reader:
             # A slot that moved before the comparison would hide a restore from the next start.
             lsn = self._confirmed_lsn if comparison.is_done else slot_lsn
             if reported_lsn != lsn or now_s - reported_s > STATUS_S or decoder.wants_reply:
-                reported_lsn, reported_s, decoder.wants_reply = lsn, now_s, False
+                reported_lsn = lsn
+                reported_s = now_s
+                decoder.wants_reply = False
                 command.send(status_message(lsn, time.time_ns() // 1_000_000))
             messages, is_full = command.read()
             if not comparison.is_done:

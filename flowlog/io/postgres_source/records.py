@@ -83,8 +83,12 @@ class RecordMaker:
 
     def records(self, changes: Iterable[Change]) -> tuple[list[Rec[Any, Any]], list[BadRow]]:
         """The records, and the rows that do not fit their class."""
-        load, names, value_of = self._load, self._names, self._value_of
-        key_of, key_type, convert = itemgetter(*self._key_places), self._key_type, msgspec.convert
+        load = self._load
+        names = self._names
+        value_of = self._value_of
+        key_of = itemgetter(*self._key_places)
+        key_type = self._key_type
+        convert = msgspec.convert
         records: list[Rec[Any, Any]] = []
         bad_rows: list[BadRow] = []
         for cells, is_deleted, time_ms, lsn in changes:

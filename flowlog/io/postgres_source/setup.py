@@ -46,7 +46,8 @@ def resources(source: PostgresSource, run: SourceRun) -> list[OutsideResource]:
 
     removable = []
     with translated(source.url), connect(source.url) as connection:
-        setup, notes = SourceSetup(source, run, connection), ownership.notes(connection)
+        setup = SourceSetup(source, run, connection)
+        notes = ownership.notes(connection)
         for name in setup.slot_names:
             if slots.exists(connection, name) and not setup.other_owner(name):
                 what = f'the replication slot "{name}"'
@@ -107,7 +108,8 @@ class SourceSetup:
 
     def plan(self, table: Table) -> publishing.PublishingPlan:
         """Plan the publishing, without changing anything. Raise each refusal that can be foreseen."""
-        connection, slot = self.connection, self.slot
+        connection = self.connection
+        slot = self.slot
         self.check_access(table)
         if slots.slot_lsn(connection, slot) is None:
             slots.check_room(connection)
@@ -131,7 +133,8 @@ class SourceSetup:
         self, table: Table, server: continuity.ServerHistory
     ) -> Generator[Chunk[Any, Any], None, Origin]:
         """Publish the table and create the slot. If the slot is refused, undo the publishing."""
-        connection, plan = self.connection, self.plan(table)
+        connection = self.connection
+        plan = self.plan(table)
         with connect(self.source.url, replication="database") as replication:
             plan.apply(connection)
             try:

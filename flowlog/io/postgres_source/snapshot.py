@@ -129,7 +129,8 @@ def up_to_key(
 
 
 def _copy_statement(table: Table, ranges: Sequence[Range]) -> str:
-    names, key = _listed(table.columns), _listed(table.key)
+    names = _listed(table.columns)
+    key = _listed(table.key)
     where = f"WHERE ({key}) > ({_key_literal(table, ranges[-1].last_key)})" if ranges else ""
     return f"COPY (SELECT {names} FROM {table.name} {where} ORDER BY {key}) TO STDOUT"
 

@@ -17,7 +17,8 @@ from flowlog.streams.connectors.protocols import Diagnosis
 from .file_problems import Problems, log, noting_problem
 
 _UNFINISHED: Final = (".tmp", ".temp", ".part", ".partial", ".filepart", ".crdownload", "~")
-_UUID, _ULID = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "[0-7][0-9a-hjkmnp-tv-z]{25}"
+_UUID = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+_ULID = "[0-7][0-9a-hjkmnp-tv-z]{25}"
 _NUMBER: Final = re.compile(
     rf"(?<![0-9a-z])({_UUID}|{_ULID}|[0-9a-f]{{12,}}|00[0-9a-f]+)(?![0-9a-z])|[0-9]+", re.IGNORECASE
 )
@@ -82,7 +83,8 @@ def regular_files(
 
     A file that has several of these names is listed once, under the first.
     """
-    files, seen = {}, set()
+    files = {}
+    seen = set()
     for path in paths:
         with noting_problem(path, problems):
             status = known.get(path) or os.stat(path)

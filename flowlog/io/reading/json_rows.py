@@ -49,7 +49,8 @@ def members_of(row: bytes) -> dict[str, msgspec.Raw]:
     text = row.decode()
     if not isinstance(_SCAN.decode(text), dict):
         raise ValueError("it is not a JSON object")
-    members, end = {}, 0  # It has a NaN.
+    members = {}  # It has a NaN.
+    end = 0
     while name := _NAME.match(text, end):
         end = _SCAN.raw_decode(text, name.end())[1]
         members[json.loads(name[1])] = msgspec.Raw(text[name.end() : end])
@@ -96,12 +97,16 @@ def array_rows(
         FlowlogError: the text is no JSON array, or an item is larger than `max_bytes`.
     """
     chunks = text_chunks(content_blocks(file), name, encoding=encoding)
-    first, items, size = 1, [], 0
+    first = 1
+    items = []
+    size = 0
     for item in _ArrayScanner(chunks, name, max_bytes).items():
         items.append(_on_one_line(item))
         if (size := size + len(item)) >= READ_BYTES:
             yield _block(range(first, first + len(items)), items)
-            first, items, size = first + len(items), [], 0
+            first += len(items)
+            items = []
+            size = 0
     if items:
         yield _block(range(first, first + len(items)), items)
 
@@ -126,7 +131,8 @@ class _ArrayScanner:
         self._chunks = chunks
         self._name = name
         self._max_bytes = max_bytes
-        self._text, self._at = "", 0
+        self._text = ""
+        self._at = 0
         self._count = 0
 
     def items(self) -> Iterator[str]:
@@ -146,13 +152,16 @@ class _ArrayScanner:
         """The next item, and whether it is the last."""
         while True:
             try:
-                start, end = self._at, _SCAN.raw_decode(self._text, self._at)[1]
+                start = self._at
+                end = _SCAN.raw_decode(self._text, self._at)[1]
                 if after := _AFTER_ITEM.match(self._text, end):
                     self._at = after.end()
                     return self._text[start:end], after[1] == "]"
-                problem, place = "no comma follows it", end
+                problem = "no comma follows it"
+                place = end
             except json.JSONDecodeError as error:
-                problem, place = f"it is not JSON ({error.msg})", error.pos
+                problem = f"it is not JSON ({error.msg})"
+                place = error.pos
             except RecursionError:
                 raise self._invalid("it is nested too deeply") from None
             is_open = "Unterminated" in problem or not re.search(r"[,\]}]", self._text[place:])
@@ -172,11 +181,13 @@ class _ArrayScanner:
 
     def _read_more(self) -> bool:
         """Double the unread text, so that a long item is not scanned again for each chunk."""
-        parts, size = [self._text[self._at :]], 0
+        parts = [self._text[self._at :]]
+        size = 0
         while size <= len(parts[0]) and (chunk := next(self._chunks, None)) is not None:
             parts.append(chunk)
             size += len(chunk)
-        self._text, self._at = "".join(parts), 0
+        self._text = "".join(parts)
+        self._at = 0
         return size > 0
 
     def _invalid(self, problem: str) -> FlowlogError:

@@ -55,7 +55,8 @@ def parquet_type(file: BinaryIO, path: str) -> DataType:
 def present_type(file: BinaryIO, path: str) -> DataType:
     """Like `parquet_type`, but a column is optional only if it has a null. It reads all rows."""
     with _opened(file, path) as table:
-        stored, with_nulls = record_of_arrow(table.schema_arrow), set[int]()
+        stored = record_of_arrow(table.schema_arrow)
+        with_nulls = set[int]()
         for batch in table.iter_batches(use_threads=False):
             with_nulls.update(
                 place for place, column in enumerate(batch.columns) if column.null_count
@@ -75,7 +76,8 @@ def parquet_rows(file: BinaryIO, path: str, find_columns: FindColumns | None) ->
         ConnectorError: it is damaged.
     """
     with _opened(file, path) as table:
-        names, stored = table.schema_arrow.names, record_of_arrow(table.schema_arrow).fields
+        names = table.schema_arrow.names
+        stored = record_of_arrow(table.schema_arrow).fields
         fields = find_columns(names) if find_columns else list(enumerate(stored))
         for name, count in Counter(field.stored_name for _, field in fields).items():
             if count > 1:
@@ -94,7 +96,8 @@ def parquet_rows(file: BinaryIO, path: str, find_columns: FindColumns | None) ->
 def _opened(file: BinaryIO, path: str) -> Iterator[Any]:
     with ExitStack() as stack:
         if os.pread(file.fileno(), 2, 0) == GZIP_MAGIC:  # Parquet is read from its end.
-            packed, file = file, stack.enter_context(tempfile.TemporaryFile())
+            packed = file
+            file = stack.enter_context(tempfile.TemporaryFile())
             file.writelines(content_blocks(packed))
             file.flush()
         size = os.fstat(file.fileno()).st_size
@@ -121,7 +124,8 @@ class _PythonBatch:
     """A batch as Python's values. A value that Python lacks, such as the year 10000, spoils one row."""
 
     def __init__(self, batch: Any) -> None:
-        self._names, self._count = batch.schema.names, len(batch)
+        self._names = batch.schema.names
+        self._count = len(batch)
         self._errors: list[RowErrors] = [{} for _ in self._names]
         self._columns = list(map(self._values, self._names, batch.columns, self._errors))
 
@@ -152,7 +156,8 @@ class _PythonBatch:
         errors: RowErrors = {}
         rows: list[dict[str, Any]] = [{} for _ in range(self._count)]
         for place, field, fit in columns:
-            own, name = dict(self._errors[place]), field.stored_name
+            own = dict(self._errors[place])
+            name = field.stored_name
             values = self._columns[place] if fit is None else _each(fit, self._columns[place], own)
             keeps_null = field.is_required or field.type.is_optional
             for row, value in zip(rows, values, strict=True):

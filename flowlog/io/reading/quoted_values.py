@@ -60,7 +60,9 @@ class QuotedValues:
             blocks: reads the file again, so that no value depends on where a worker has restarted.
             is_lax: the class reads plain numbers in quotes itself, as pydantic does.
         """
-        self._type, self._conventions, self._blocks = row_type, conventions, blocks
+        self._type = row_type
+        self._conventions = conventions
+        self._blocks = blocks
         self._is_lax = is_lax
         self._rewriter = ScalarRewriter(row_type, self._rewrite, only_with=b'"')
         self._columns: dict[_Place, _Column] = {}
@@ -72,7 +74,8 @@ class QuotedValues:
 
         Also returns why a value cannot be read, or "".
         """
-        self._problems, self._has_changed = [], False
+        self._problems = []
+        self._has_changed = False
         with suppress(ValueError, IndexError, RecursionError):  # The class has said what is wrong.
             row = self._rewriter.rewritten(_bare(row))
         return row if self._has_changed else None, next(iter(self._problems), "")
@@ -94,7 +97,9 @@ class QuotedValues:
     def _rewrite(self, field: DataField, wanted: DataType, data: bytes) -> bytes:
         if (place := _place_of(field, wanted)) is None:
             return data
-        text, column, value = json.loads(data), self._column(place), None
+        text = json.loads(data)
+        column = self._column(place)
+        value = None
         try:
             value = _if_empty(field, wanted) if text.strip() in MISSING else column.json_of(text)
         except TwoMeaningsError as error:
@@ -147,7 +152,9 @@ class _Column:
         *,
         is_lax: bool,
     ) -> None:
-        self._place, self._conventions, self._texts = place, conventions, texts
+        self._place = place
+        self._conventions = conventions
+        self._texts = texts
         own_class: Any = float if place.kind == "number" else SCALAR_CLASSES[cast(Kind, place.kind)]
         self._decode = msgspec.json.Decoder(own_class, strict=not is_lax).decode
         # JSON's own numbers have a decimal point.

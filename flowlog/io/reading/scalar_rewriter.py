@@ -26,7 +26,8 @@ class ScalarRewriter:
         """`only_with`: JSON that lacks these bytes stays as it is."""
         self._records = {part.name: part for part in root.walk() if part.kind == "record"}
         self._root = DataField("value", root)
-        self._rewrite, self._only_with = rewrite, only_with
+        self._rewrite = rewrite
+        self._only_with = only_with
 
     def rewritten(self, data: bytes) -> bytes:
         """Return the JSON with its scalars rewritten.
@@ -63,7 +64,8 @@ class ScalarRewriter:
         return data
 
     def _array(self, outer: DataField, members: Sequence[DataType], data: bytes) -> bytes:
-        parts, other = _items(data), (outer, ANY_JSON)
+        parts = _items(data)
+        other = (outer, ANY_JSON)
         for member in members:
             if member.kind in ("list", "set"):
                 place = outer, member.items[0]

@@ -29,7 +29,9 @@ def whole_number_decoder(serde: Serde[Any]) -> Callable[[bytes], Any]:
     """Like `serde.decode`, but reads `12.0` as an `int`. Valid values cost no extra call."""
     if serde.format != "json" or isinstance(serde, Converted):
         return serde.decode
-    described, strict, lenient = describe(serde.type), strict_form(serde.decode), serde.decode
+    described = describe(serde.type)
+    strict = strict_form(serde.decode)
+    lenient = serde.decode
     if not any(part.kind == "int" for part in described.walk()):
         return lenient
     rewrite = ScalarRewriter(described, _as_int, only_with=b".0").rewritten

@@ -66,7 +66,10 @@ class TableAlteration:
     def __init__(
         self, connection: sa.Connection, dialect: Dialect, target: Target, own: OwnColumns
     ) -> None:
-        self._connection, self._dialect, self._target, self._own = connection, dialect, target, own
+        self._connection = connection
+        self._dialect = dialect
+        self._target = target
+        self._own = own
         self._found = {column.name: column for column in dialect.columns(connection)}
 
     def respelled_columns(self) -> dict[str, str]:
@@ -87,7 +90,8 @@ class TableAlteration:
         """The change that the table needs; None if it fits. Raises ConnectorError if none would do."""
         if self._fits():
             return None
-        change, own = TableChange(), self._own
+        change = TableChange()
+        own = self._own
         others = [column for name, column in self._found.items() if name not in own.retired]
         check_required(self._target, self._dialect, others)
         for column in self._target.layout.columns:

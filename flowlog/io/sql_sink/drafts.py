@@ -63,7 +63,8 @@ class SqlDraft:
 
     @contextmanager
     def open(self, run: SinkRun) -> Iterator[SqlWriter]:
-        connection, step = self.transaction.begin(), self.transaction.step
+        connection = self.transaction.begin()
+        step = self.transaction.step
         stale = self.replacement.stale
         writer = SqlWriter(self.url, self.target, self.dialect, connection, run, step, stale)
         writer.prepare()
@@ -89,7 +90,8 @@ class _Transaction:
         """By each table's quoted name, its replacement, whether or not a sink asks for it."""
         self._first_steps: list[Callable[[sa.Connection], None]] = []
         """What the replacements still have to do before all writes, as sinks may share a table."""
-        self._url, self._dialect = url, dialect
+        self._url = url
+        self._dialect = dialect
         self._lock = threading.RLock()
         self._stack = ExitStack()
         self._connection: sa.Connection | None = None
@@ -126,7 +128,8 @@ class _Transaction:
                     connection = stack.enter_context(connected(self._url, self._dialect))
                     connection.begin()
                     self._dialect.begin_draft(connection)
-                    self._connection, self._stack = connection, stack.pop_all()
+                    self._stack = stack.pop_all()
+                    self._connection = connection
             while self._first_steps:
                 with self.step():
                     self._first_steps[0](self._connection)

@@ -35,7 +35,8 @@ class SqlInspection:
         if not self.dialect.has_database(self.url):
             yield Diagnosis("ok", f"the sink will create {self.url}")
             return
-        target, dialect = self.target, self.dialect
+        target = self.target
+        dialect = self.dialect
         with self._transaction() as (connection, offsets):
             yield Diagnosis("ok", f"connected to {self.url}")
             has_offsets = exists(connection, offsets.table)
@@ -44,7 +45,8 @@ class SqlInspection:
             if not (has_table or (has_offsets and offsets.read())):
                 yield Diagnosis("ok", f"the sink will create table {target.quoted}")
                 return
-            columns, is_legacy = dialect.columns(connection), has_offsets and offsets.is_legacy()
+            columns = dialect.columns(connection)
+            is_legacy = has_offsets and offsets.is_legacy()
             added = columns_to_add(target, columns)
             converters_for(target, dialect, columns, is_legacy=is_legacy, added=added)
             check_key(target, dialect.unique_indexes(connection))
@@ -106,7 +108,8 @@ class SqlInspection:
     def _transaction(
         self, *, only_reads: bool = True
     ) -> Iterator[tuple[sa.Connection, StoredOffsets]]:
-        url, dialect = self.url, self.dialect
+        url = self.url
+        dialect = self.dialect
         dialect.only_reads = only_reads
         with connected(url, dialect) as connection, translated(url, dialect), connection.begin():
             yield connection, StoredOffsets(connection, self.target, self.sink_id)
@@ -142,7 +145,8 @@ class SqlInspection:
     ) -> list[tuple[sa.Table, sa.ColumnElement[bool]]]:
         if not exists(connection, offsets.table):
             return []
-        ids, postponed = self._own_ids(offsets), postponed_table(self.target.schema)
+        ids = self._own_ids(offsets)
+        postponed = postponed_table(self.target.schema)
         is_last = offsets.sinks() <= {*ids, FORMAT_MARK, REMOVED_MARK}
         names = [*ids, *(CHECKSUM_OF + sink_id for sink_id in ids)]
         takes_marks = is_last and not offsets.is_legacy()

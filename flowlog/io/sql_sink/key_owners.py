@@ -30,16 +30,20 @@ class StoredOwners:
     def __init__(
         self, connection: sa.Connection, dialect: Dialect, target: Target, sink_id: str
     ) -> None:
-        self._connection, self._name, self._sink_id = connection, target.name, sink_id
+        self._connection = connection
+        self._name = target.name
+        self._sink_id = sink_id
         self._is_allowed = True
-        self._dialect, self._table = dialect, keys_table(target.schema)
+        self._dialect = dialect
+        self._table = keys_table(target.schema)
 
     def prepare(self, *, is_new_target: bool) -> None:
         """Create the table, and try the user's rights.
 
         A user who was set up for the release 02b56778 may lack the privileges. That is a warning.
         """
-        table, connection = self._table, self._connection
+        table = self._table
+        connection = self._connection
         self._is_allowed = False
         with self._dialect.unless_denied(connection):
             table.create(connection, checkfirst=True)
@@ -70,7 +74,8 @@ class StoredOwners:
         self._insert(
             {digest: spelling for digest, spelling in firsts.items() if digest not in stored}
         )
-        before, after = firsts | stored, firsts | stored
+        before = firsts | stored
+        after = firsts | stored
         last = last_changes(changes, after)
         self._delete([digest for digest, _ in before.items() - after.items()])
         self._insert(dict(after.items() - before.items()))

@@ -141,7 +141,8 @@ class MySql(Dialect):
 
     def columns(self, connection: sa.Connection) -> Sequence[Found]:
         """The table's columns. Raises ConnectorError if a rollback would not undo a write."""
-        session, table = _session(connection), self._target.quoted
+        session = _session(connection)
+        table = self._target.quoted
         try:
             session.rows(f"SELECT 1 FROM {table} LIMIT 0")  # It takes the metadata lock.
         except pymysql.Error as error:
@@ -165,7 +166,8 @@ class MySql(Dialect):
         ]
 
     def foreign_keys(self, connection: sa.Connection) -> Sequence[ForeignKey]:
-        session, keys = _session(connection), dict[tuple[str, str], ForeignKey]()
+        session = _session(connection)
+        keys = dict[tuple[str, str], ForeignKey]()
         for row in session.rows(_FOREIGN_KEYS, self._target.name):
             schema, name, constraint, column, referred, cascades, is_own = row
             table = f"{quoted(schema)}.{quoted(name)}"
@@ -196,12 +198,14 @@ class MySql(Dialect):
         return mysql_converter(column, column_type)
 
     def retiring_statement(self, column: Found) -> str:
-        table, name = _backquoted(self._target.name), _backquoted(column.name)
+        table = _backquoted(self._target.name)
+        name = _backquoted(column.name)
         collate = f" COLLATE {collation}" if (collation := self._collations[column.name]) else ""
         return f"ALTER TABLE {table} MODIFY {name} {column.type}{collate} NULL"
 
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
-        session, target = _session(connection), self._target
+        session = _session(connection)
+        target = self._target
         if not target.is_keyed:
             self._insert(session, rows)
             return
@@ -345,7 +349,8 @@ class MySql(Dialect):
         )
 
     def _delete(self, connection: sa.Connection, keys: Sequence[Row]) -> None:
-        session, target = _session(connection), self._target
+        session = _session(connection)
+        target = self._target
         if self._loose_places():
             stored = self._equal_keys(connection, keys)
             keys = [
@@ -368,7 +373,9 @@ class MySql(Dialect):
         self._insert(session, rows, f"ON DUPLICATE KEY UPDATE {changes}")
 
     def _update(self, session: MySqlSession, rows: Sequence[Row]) -> None:
-        table, keys, names = self._target.quoted, self._target.key_names, self._target.value_names
+        table = self._target.quoted
+        keys = self._target.key_names
+        names = self._target.value_names
         if not names:
             return
         for row in rows:
@@ -408,22 +415,26 @@ def _backquoted(name: str) -> str:
 
 
 def _tuples(session: MySqlSession, rows: Sequence[Row]) -> Iterator[str]:
-    spell, markers = session.cursor().mogrify, ",".join(["%s"] * len(rows[0] if rows else ()))
+    spell = session.cursor().mogrify
+    markers = ",".join(["%s"] * len(rows[0] if rows else ()))
     return (spell(f"({markers})", tuple(row)) for row in rows)
 
 
 def _pairs(session: MySqlSession, names: Sequence[str], values: Row, separator: str) -> str:
-    spell, pairs = session.cursor().mogrify, zip(names, values, strict=True)
+    spell = session.cursor().mogrify
+    pairs = zip(names, values, strict=True)
     return separator.join(quoted(name) + spell(" = %s", [value]) for name, value in pairs)
 
 
 def _joined(parts: Iterable[str], separator: str, length_max: int) -> Iterator[str]:
     """Join the parts into texts of about this length, or of a single part."""
-    taken, length = list[str](), 0
+    taken = list[str]()
+    length = 0
     for part in parts:
         if taken and length + len(part) > length_max:
             yield separator.join(taken)
-            taken, length = [], 0
+            taken = []
+            length = 0
         taken.append(part)
         length += len(part)
     if taken:

@@ -28,7 +28,8 @@ _LONG_NUMBER: Final = re.compile(r"\d{19}")
 
 def mysql_converter(column: Column, column_type: str) -> Convert | None:
     """The conversion and checks for a column's values; see `Dialect.converter`."""
-    base, sizes = re.split(r"\W", column_type)[0], split_sizes(column_type)[1]
+    base = re.split(r"\W", column_type)[0]
+    sizes = split_sizes(column_type)[1]
     if base not in MYSQL_HOLDERS[column.kind] or (base == "double" and sizes):
         raise TypeError(column_type)
     first = column.json_writer() if column.kind == "json" else _BY_KIND.get(column.kind)

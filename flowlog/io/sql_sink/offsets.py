@@ -53,8 +53,11 @@ class StoredOffsets:
 
     def __init__(self, connection: sa.Connection, target: Target, sink_id: str) -> None:
         self.table = offsets_table(target.schema)
-        self._execute, self._name, self._sink_id = connection.execute, target.name, sink_id
-        columns, given = self.table.c, sa.bindparam
+        self._execute = connection.execute
+        self._name = target.name
+        self._sink_id = sink_id
+        columns = self.table.c
+        given = sa.bindparam
         self._setting = (
             self.table.update()
             .where(columns.sink == given("owner"), columns.partition == given("number"))
@@ -145,7 +148,8 @@ class StoredOffsets:
 
         This also locks the offset against other workers.
         """
-        sink, partition = self._sink_id, batch.partition
+        sink = self._sink_id
+        partition = batch.partition
         overtaken = RuntimeError(f"another worker has written partition {partition}")
         if batch.stored_offset is None:
             try:

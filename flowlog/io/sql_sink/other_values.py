@@ -32,8 +32,10 @@ class OtherValues:
         target: Target,
         own_names: Collection[str],
     ) -> None:
-        self._connection, self._target = connection, target
-        found, keys = dialect.columns(connection), dialect.foreign_keys(connection)
+        self._connection = connection
+        self._target = target
+        found = dialect.columns(connection)
+        keys = dialect.foreign_keys(connection)
         others = [
             column for column in found if not (column.name in own_names or column.is_computed)
         ]

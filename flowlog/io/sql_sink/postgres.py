@@ -151,7 +151,8 @@ class Postgres(Dialect):
         _driver(connection).execute(f"SET LOCAL lock_timeout = '{LOCK_WAIT_S}s'")
 
     def columns(self, connection: sa.Connection) -> Sequence[Found]:
-        driver, table = _driver(connection), self._target.quoted
+        driver = _driver(connection)
+        table = self._target.quoted
         try:
             driver.execute(f"{self._idle_limit} LOCK TABLE {table} IN ACCESS SHARE MODE")
         except psycopg.errors.UndefinedTable:
@@ -163,7 +164,8 @@ class Postgres(Dialect):
         return self._found
 
     def _read_columns(self, driver: psycopg.Connection[Any]) -> None:
-        found, serial_names = [], []
+        found = []
+        serial_names = []
         for row in driver.execute(_COLUMNS, [self._target.quoted]):
             name, spelled, is_required, default, is_identity, is_computed, may_copy = row
             is_generated = is_identity or generates_values(default)
@@ -195,8 +197,11 @@ class Postgres(Dialect):
         return postgres_converter(column, column_type, to_utc)
 
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
-        driver, target = _driver(connection), self._target
-        table, names, keys = target.quoted, listed(target.names), listed(target.key_names)
+        driver = _driver(connection)
+        target = self._target
+        table = target.quoted
+        names = listed(target.names)
+        keys = listed(target.key_names)
         effects = WriteEffects(driver, target, is_legacy=self.is_legacy)
         if deleted:
             doomed = self._keys.rows_with(self._stage(driver, keys, deleted))
@@ -221,12 +226,14 @@ class Postgres(Dialect):
         An INSERT takes a number from each sequence before it meets the conflict. So a row that
         exists brings its own numbers, and the triggers still see what any upsert shows them.
         """
-        target, on_conflict = self._target, self._target.on_conflict
+        target = self._target
+        on_conflict = self._target.on_conflict
         names = listed(target.names)
         if not self._serial_names:
             return self._insert(driver, names, f"{staged} {on_conflict}")
         all_names = listed([*target.names, *self._serial_names])
-        known, same = self._stage(driver, all_names, ()), self._keys.same_key("t", "s")
+        known = self._stage(driver, all_names, ())
+        same = self._keys.same_key("t", "s")
         numbers = ", ".join(f"t.{quoted(name)}" for name in self._serial_names)
         driver.execute(
             f"INSERT INTO {known} SELECT s.*, {numbers} FROM {staged} s"
@@ -298,7 +305,8 @@ class Postgres(Dialect):
         return _driver(connection).execute(f"SELECT {check}", names).fetchone() == (True,)
 
     def diagnose(self, connection: sa.Connection) -> Iterator[Diagnosis]:
-        driver, target = _driver(connection), self._target
+        driver = _driver(connection)
+        target = self._target
         effects = WriteEffects(driver, target)
         yield from effects.diagnose()
         stages = target.is_keyed or effects.has_row_security

@@ -64,7 +64,9 @@ class WriteEffects:
     def __init__(
         self, driver: psycopg.Connection[Any], target: Target, *, is_legacy: bool = False
     ) -> None:
-        self._driver, self._target, self._is_legacy = driver, target, is_legacy
+        self._driver = driver
+        self._target = target
+        self._is_legacy = is_legacy
         self.has_row_security = self._has_rules = has_triggers = False
         if driver.execute(_IS_PLAIN, [target.quoted]).fetchone() != (True,):
             [facts] = driver.execute(_FACTS, {"table": target.quoted})
@@ -75,11 +77,13 @@ class WriteEffects:
 
     def check_deleted(self, rows: str, count: int, reported: int) -> None:
         """Check a DELETE. `rows` is what follows its FROM."""
-        table, written = self._target.quoted, self._count_writes(reported)
+        table = self._target.quoted
+        written = self._count_writes(reported)
         may_drop = self.has_row_security or self._may_divert
         if not (self._has_rules or (reported < count and may_drop)):  # A rule may report any count.
             return
-        left, lacking = self._count(rows), self._commands_without_policy()
+        left = self._count(rows)
+        lacking = self._commands_without_policy()
         is_kept_out = self.has_row_security and (not written or "DELETE" in lacking)
         if "SELECT" in lacking or (left and is_kept_out):
             raise ConnectorError(

@@ -26,10 +26,12 @@ def postgres_converter(column: Column, column_type: str, to_utc: Convert) -> Con
     """The conversion and checks for a column's values; see `Dialect.converter`."""
     if column_type.endswith("[]"):
         return _array_converter(column, column_type, to_utc)
-    kind, (base, sizes) = column.kind, split_sizes(column_type)
+    kind = column.kind
+    base, sizes = split_sizes(column_type)
     if base not in POSTGRES_HOLDERS[kind] or (sizes and (kind, base) == ("text", "interval")):
         raise TypeError(column_type)
-    has_zone, steps = "with time zone" in base, list[Convert]()
+    has_zone = "with time zone" in base
+    steps = list[Convert]()
     if kind == "json":
         steps.append(column.json_writer())
     elif kind == "datetime":  # A column without a zone ignores the offset.

@@ -43,7 +43,9 @@ class StoredPostponed:
         self, connection: sa.Connection, dialect: Dialect, target: Target, sink_id: str
     ) -> None:
         self.table = table = postponed_table(target.schema)
-        self._connection, self._dialect, self._execute = connection, dialect, connection.execute
+        self._connection = connection
+        self._dialect = dialect
+        self._execute = connection.execute
         self._owner = {"sink": sink_id, "table_name": target.name}
         self._is_own = (table.c.sink == sink_id) & (table.c.table_name == target.name)
         self._clear_at: dict[int, int] = {}

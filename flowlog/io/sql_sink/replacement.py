@@ -86,7 +86,8 @@ class Replacement:
 
     def begin(self, connection: sa.Connection) -> None:
         """Let the sinks open as new ones. Call `alter` first."""
-        target, dialect = self.target, self._dialect
+        target = self.target
+        dialect = self._dialect
         if not exists(connection, table_of(target)):
             self._forget_sinks(connection, is_filled=False)
             return
@@ -141,7 +142,8 @@ class Replacement:
 
     def _column_risks(self, connection: sa.Connection, own: OwnColumns) -> Iterator[str]:
         """The risks of beginning to write a column, and of emptying one."""
-        target, dialect = self.target, self._dialect
+        target = self.target
+        dialect = self._dialect
         for column in dialect.columns(connection):
             is_taken = column.name in own.needed and column.name not in own.written
             if is_taken and (count := count_rows(connection, target, dialect.has_value(column))):
@@ -200,7 +202,8 @@ class Replacement:
 
     def _forget_sinks(self, connection: sa.Connection, *, is_filled: bool) -> None:
         """Delete what the sinks have noted about the earlier rows."""
-        target, replaced_ids = self.target, self.replaced_ids or set()
+        target = self.target
+        replaced_ids = self.replaced_ids or set()
         offsets = StoredOffsets(connection, target, "")
         if not exists(connection, offsets.table):
             return

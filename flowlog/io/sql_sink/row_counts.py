@@ -25,7 +25,9 @@ class RowCounter:
     def __init__(
         self, connection: sa.Connection, dialect: Dialect, target: Target, offsets: StoredOffsets
     ) -> None:
-        self._connection, self._dialect, self._target = connection, dialect, target
+        self._connection = connection
+        self._dialect = dialect
+        self._target = target
         self._offsets = offsets
 
     def prepare(self, *, is_new_target: bool) -> None:
@@ -58,7 +60,9 @@ class RowCounter:
         if not ((rows or deleted) and self._is_counting()):
             yield
             return
-        connection, dialect, target = self._connection, self._dialect, self._target
+        connection = self._connection
+        dialect = self._dialect
+        target = self._target
         if self._may_share_keys():
             self._offsets.add_to_row_count(0)  # Its lock keeps two sinks from counting one new key.
         keys = [*(row[: target.layout.key_count] for row in rows), *deleted]

@@ -283,7 +283,8 @@ class Sqlite(Dialect):
         return f"{quoted(column.name)} = ({column.default})"
 
     def unique_indexes(self, connection: sa.Connection) -> Sequence[UniqueIndex]:
-        run, table = connection.exec_driver_sql, (self._target.name,)
+        run = connection.exec_driver_sql
+        table = (self._target.name,)
         primary = run("SELECT name FROM pragma_table_info(?) WHERE pk", table).scalars().all()
         indexes = [UniqueIndex(primary, True)] if primary else []
         for name, is_partial, text in run(_UNIQUE_INDEXES, table).all():
@@ -302,7 +303,8 @@ class Sqlite(Dialect):
         matches = (
             affinity for part, affinity in _AFFINITIES.items() if part in column_type.upper()
         )
-        kind, affinity = column.kind, next(matches, "numeric" if column_type else "blob")
+        kind = column.kind
+        affinity = next(matches, "numeric" if column_type else "blob")
         if affinity not in ("blob", *_HOLDERS[kind]):
             raise TypeError(column_type)
         if kind == "datetime":
@@ -325,7 +327,8 @@ class Sqlite(Dialect):
         return column.json_writer() if kind == "json" else _CONVERTERS.get(kind)
 
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
-        target, driver = self._target, connection.connection.driver_connection
+        target = self._target
+        driver = connection.connection.driver_connection
         assert driver is not None
         self._admit_long_decimals(connection, [*rows, *deleted])
         # Only a trigger can skip a row. The triggers of a view report no rows at all.
@@ -449,7 +452,8 @@ class Sqlite(Dialect):
 
     def _loose_matches(self, driver: sqlite3.Connection) -> list[str]:
         """A condition for each index of the key in which different texts may be equal."""
-        names, indexes = self._target.key_names, dict[str, dict[str, str]]()
+        names = self._target.key_names
+        indexes = dict[str, dict[str, str]]()
         for index, name, collation in driver.execute(_COLLATIONS, (self._target.name,)):
             indexes.setdefault(index, {})[name] = collation
         return [

@@ -46,12 +46,14 @@ class Declaration:
     """
 
     def __init__(self, connection: sa.Connection, target: Target) -> None:
-        self._connection, self._target = connection, target
+        self._connection = connection
+        self._target = target
         text = "".join(self._ask(_DEFINITION))
         if not text.startswith("CREATE TABLE") or self._ask(_ENFORCED_KEYS):
             raise sqlite3.NotSupportedError("SQLite cannot create this table again")
         marks = [token.start() for token in _tokens(text, depth=1) if token[0] in "(,)"]
-        self._head, self._tail = text[: marks[0] + 1], text[marks[-1] :]
+        self._head = text[: marks[0] + 1]
+        self._tail = text[marks[-1] :]
         self._parts = [text[start + 1 : end] for start, end in pairwise(marks)]
         """The columns in the order of `_names`, and then the table's constraints."""
         self._names = self._ask("SELECT name FROM pragma_table_xinfo(?)")
@@ -92,7 +94,8 @@ class Declaration:
 
         No table is renamed, because SQLite would rewrite the views and foreign keys that name it.
         """
-        connection, table = self._connection, self._target.quoted
+        connection = self._connection
+        table = self._target.quoted
         dependents = self._ask(_INDEXES_AND_TRIGGERS)
         stored = self._ask("SELECT name FROM pragma_table_info(?)")  # Without computed columns.
         names = stored if "ROWID" in self._tail.upper() else ["_rowid_", *stored]

@@ -40,7 +40,9 @@ class StaleRows(ABC):
     def __init__(
         self, connection: sa.Connection, sinks: Sinks, others: OtherValues, id_names: Sequence[str]
     ) -> None:
-        self._connection, self._others, self._id_names = connection, others, id_names
+        self._connection = connection
+        self._others = others
+        self._id_names = id_names
         self._target, self._dialect = sinks[0]
         query = f"SELECT {self._selected_ids()} FROM {self._target.quoted}"
         self._stale = set(execute(connection, query))
@@ -247,7 +249,8 @@ class StaleAppends(StaleRows):
 
         Equal rows are in descending order, so that the oldest is matched first.
         """
-        id_count, of_others = len(self._id_names), own_names.difference(names)
+        id_count = len(self._id_names)
+        of_others = own_names.difference(names)
         conditions = [
             f"NOT ({dialect.has_value(column)})"
             for column in dialect.columns(self._connection)

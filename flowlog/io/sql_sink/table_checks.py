@@ -51,7 +51,8 @@ def converters_for(
             f"{table} is gone, but {OFFSETS_TABLE} says that rows were written to it",
             hint="restore it, or write it anew with flowlog sink resync",
         )
-    types, converters = {existing.name: existing.type for existing in found}, []
+    types = {existing.name: existing.type for existing in found}
+    converters = []
     for place, column in enumerate(target.layout.columns):
         if column in added:
             continue

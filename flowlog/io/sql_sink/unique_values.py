@@ -42,7 +42,9 @@ class OrderedUpsert:
     def __init__(
         self, connection: sa.Connection, dialect: Dialect, target: Target, rows: Sequence[Row]
     ) -> None:
-        self._connection, self._dialect, self._target = connection, dialect, target
+        self._connection = connection
+        self._dialect = dialect
+        self._target = target
         self._rows = rows
         self._indexes = target.other_indexes(dialect.unique_indexes(connection))
         self._stored = self._look_up(target.key_names, target.names)
@@ -74,7 +76,8 @@ class OrderedUpsert:
 
     def _find_holders(self) -> dict[int, str]:
         """Fill `_waiters`. Return the rows that want a value of a row which is not changing."""
-        target, blocked = self._target, {}
+        target = self._target
+        blocked = {}
         by_key = {
             repr(row[: target.layout.key_count]): position for position, row in self._stored.items()
         }
@@ -138,7 +141,9 @@ class OrderedUpsert:
 
     def _parked(self, position: int, bits: int) -> Row:
         """The row, with a placeholder in the last changed column of each index."""
-        new, old, names = self._rows[position], self._stored[position], self._target.names
+        new = self._rows[position]
+        old = self._stored[position]
+        names = self._target.names
         row = list(new)
         for index in self._indexes:
             places = [
@@ -154,7 +159,8 @@ class OrderedUpsert:
             return {}
         if len(rows) == 1:
             return dict.fromkeys(rows, reason)
-        items, half = list(rows.items()), len(rows) // 2
+        items = list(rows.items())
+        half = len(rows) // 2
         return self._write(dict(items[:half])) | self._write(dict(items[half:]))
 
     def _attempt(self, rows: Sequence[Row]) -> str | None:

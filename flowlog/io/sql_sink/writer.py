@@ -109,7 +109,8 @@ class SqlWriter:
 
         Within the draft, other apps would wait for them, or they could not be created at all.
         """
-        connection, dialect = self._connection, self._dialect
+        connection = self._connection
+        dialect = self._dialect
         with self._transaction():
             dialect.begin_creating(connection)
             self._offsets.table.create(connection, checkfirst=True)
@@ -125,11 +126,13 @@ class SqlWriter:
 
         Raises ConnectorError if the table is gone, or does not fit the rows.
         """
-        connection, offsets = self._connection, self._offsets
+        connection = self._connection
+        offsets = self._offsets
         with self._transaction():
             if not self._dialect.is_draft:  # It would keep all other sinks from opening.
                 self._dialect.begin_creating(connection)
-            has_offsets_table, has_table = exists(connection, offsets.table), self._has_table()
+            has_offsets_table = exists(connection, offsets.table)
+            has_table = self._has_table()
             is_new = not (has_table or (has_offsets_table and offsets.read()))
             if self._run.is_resync and not (is_new or has_table):
                 return
@@ -188,7 +191,8 @@ class SqlWriter:
             )
 
     def start_over(self, offsets: Mapping[int, int]) -> None:
-        connection, table = self._connection, self._new_table()
+        connection = self._connection
+        table = self._new_table()
         with self._transaction():
             # The offsets come first: their locks wait for the batches that workers are writing.
             for partition, offset in offsets.items():
@@ -222,7 +226,8 @@ class SqlWriter:
                 self._counter.note_appended(len(rows))
 
     def write_or_postpone(self, batch: SinkBatch, records: Sequence[bytes]) -> None:
-        layout, digest = self._target.layout, self._postponed.digest
+        layout = self._target.layout
+        digest = self._postponed.digest
         digests = (digest(layout.tuple_of(row)[: layout.key_count]) for row in batch.rows)
         last_records = dict(zip(digests, records, strict=False))
         may_postpone = bool(records) and self._may_postpone()
@@ -244,13 +249,16 @@ class SqlWriter:
     def retry_postponed(
         self, row_of: Callable[[bytes], SinkRow], *, is_last_try: bool = False
     ) -> Mapping[bytes, str]:
-        entries, rows, left = [], {}, {}
+        entries = []
+        rows = {}
+        left = {}
         try:
             with self._transaction(has_rows=True):
                 self._check_columns()
                 if not (entries := self._postponed.lock_all()):
                     return {}
-                offsets, tuple_of = self._offsets.read(), self._target.layout.tuple_of
+                offsets = self._offsets.read()
+                tuple_of = self._target.layout.tuple_of
                 for entry in entries:
                     try:
                         if (row := row_of(entry.record)).value is None:
@@ -260,7 +268,8 @@ class SqlWriter:
                         [rows[entry.record]] = self._converted([tuple_of(row)])
                     except BadRowError as error:
                         left[entry.record] = str(error)
-                records, waiting = list(rows), list(rows.values())
+                records = list(rows)
+                waiting = list(rows.values())
                 with self._counter.changing(waiting, may_refuse=True):
                     refused = self._write_what_fits(waiting)
                     if refused and is_last_try and isinstance(self._stale, StaleKeys):
@@ -316,7 +325,8 @@ class SqlWriter:
         return sa.inspect(self._connection).has_table(self._target.name, self._target.schema)
 
     def _new_table(self) -> sa.Table:
-        target, type_of = self._target, self._dialect.column_type
+        target = self._target
+        type_of = self._dialect.column_type
         types = {column.name: _NamedType(type_of(column)) for column in target.layout.columns}
         columns = [
             sa.Column(
@@ -330,7 +340,8 @@ class SqlWriter:
 
     def _check_table(self) -> list[Column]:
         """Check the existing table. Return the columns to add."""
-        target, dialect = self._target, self._dialect
+        target = self._target
+        dialect = self._dialect
         self._found = dialect.columns(self._connection)
         added = columns_to_add(target, self._found)
         self._converters = converters_for(
@@ -360,7 +371,8 @@ class SqlWriter:
 
     def _take_changes(self, batch: SinkBatch) -> _Changes:
         """Each key's last change, which replaces a postponed row of that key."""
-        tuple_of, key_count = self._target.layout.tuple_of, self._target.layout.key_count
+        tuple_of = self._target.layout.tuple_of
+        key_count = self._target.layout.key_count
         rows = batch.rows
         tuples = list(map(tuple_of, rows))
         keys = [cells[:key_count] for cells in tuples]

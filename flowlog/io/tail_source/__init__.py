@@ -67,10 +67,8 @@ def tail(
             f"fl.io.tail has no option {min(unknown)!r}",
             hint="it has encoding, max_line, rotated, start",
         )
-    start, max_bytes = (
-        options.get("start", "earliest"),
-        parse_size(str(options.get("max_line", "200kB"))),
-    )
+    start = options.get("start", "earliest")
+    max_bytes = parse_size(str(options.get("max_line", "200kB")))
     if start not in ("earliest", "latest"):
         raise ConfigError(f"start is {start!r}", hint='give "earliest" or "latest"')
     if max_bytes < _LINE_MIN_BYTES:
@@ -106,7 +104,8 @@ class _TailSource:
 
     def diagnose(self, run: SourceRun) -> Iterator[Diagnosis]:
         """Check that the logs and their rotated files open, and that each log's first lines fit."""
-        following, readable = self.following, 0
+        following = self.following
+        readable = 0
         search = LogSearch(following.pattern, following.rotated)
         for path, file in search.scan(()).items():
             with suppress(FileMovedError, UnreadableLogError):

@@ -45,7 +45,9 @@ class FileAssignment:
 
         `since_ns`: files outside the pattern that are no newer were there at the first start.
         """
-        self._stored, self._found, self._since_ns = stored, found, since_ns
+        self._stored = stored
+        self._found = found
+        self._since_ns = since_ns
         self._matcher = FileMatcher(found, since_ns)
         self.positions = dict(stored)
         self.files = self._matcher.match(stored)
@@ -76,7 +78,8 @@ class FileAssignment:
     # Files with a position
 
     def _moved(self, position: Position, file: LogFile) -> Position:
-        log, naming = position.log, file.resembles.get(position.log)
+        log = position.log
+        naming = file.resembles.get(position.log)
         if position.is_skipped and file.is_in_pattern:  # The pattern was changed.
             return self._new_position(file, file.path)
         if not position.path:  # 02b56778 took such a file for rotated by its name.
@@ -86,7 +89,8 @@ class FileAssignment:
             )
         is_assumed = position.is_assumed and file.path == position.path
         if is_assumed and file.modified_ns > position.modified_ns:
-            log, is_assumed = file.path, False
+            log = file.path
+            is_assumed = False
             position = replace(position, is_skipped=not file.is_in_pattern)
         elif file.is_in_pattern and not (naming or file.is_packed):
             log = file.path
@@ -244,7 +248,8 @@ class FileAssignment:
             if not is_own_log and (live := self._found.get(other)) and live.problem:
                 return True
             for name in self._names[other]:
-                original, position = self.files.get(name), self.positions[name]
+                original = self.files.get(name)
+                position = self.positions[name]
                 if original is None or (original.is_packed and not file.resembles):
                     continue
                 if is_copy(file, original, position, is_rotated=log == other):
@@ -316,7 +321,8 @@ class FileAssignment:
 
     def _add(self, file: LogFile, position: Position) -> None:
         name = uuid4().hex
-        self.positions[name], self.files[name] = position, file
+        self.positions[name] = position
+        self.files[name] = file
         if not position.is_skipped:
             self._names[position.log].append(name)
 

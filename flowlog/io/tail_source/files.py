@@ -166,7 +166,8 @@ class LogFile:
             reason = error.strerror if isinstance(error, OSError) else None
             if not (reason or self.is_packed):
                 raise
-            self.problem, self.is_damaged = reason or str(error) or "it is damaged", not reason
+            self.problem = reason or str(error) or "it is damaged"
+            self.is_damaged = not reason
             raise UnreadableLogError from None
 
     @cached_property
@@ -185,7 +186,9 @@ class LogFile:
             if len(sample := self.before(size)) < min(size, SAMPLE_BYTES):
                 raise FileMovedError
             return ContentEnd(size, sample, False)
-        length, sample, is_cut_off = 0, b"", True
+        length = 0
+        sample = b""
+        is_cut_off = True
         with self.open() as file, suppress(EOFError):
             while block := file.read1(BLOCK_BYTES):
                 length += len(block)
@@ -197,7 +200,8 @@ class LogFile:
     def before(self, offset: int) -> bytes:
         """The sample that ends at the offset. It is shorter if the file is."""
         if offset not in self._samples:
-            start, sample = max(offset - SAMPLE_BYTES, 0), b""
+            start = max(offset - SAMPLE_BYTES, 0)
+            sample = b""
             with self.open() as file, suppress(EOFError):
                 file.seek(start)
                 sample = read_block(file, offset - start)

@@ -21,7 +21,8 @@ def blocks_after(
     # A busy log must not hold up the others, so it is read as far as the scan saw it.
     if (unread := file.end.length - position.offset) <= 0:
         return
-    sample, rest = file.before(position.offset), b""
+    sample = file.before(position.offset)
+    rest = b""
     if not file.is_packed:
         position = replace(position, modified_ns=file.modified_ns)
     with file.open() as opened:
@@ -34,7 +35,8 @@ def blocks_after(
             unread -= len(block)
             rest += block
             while data := _next_lines(rest, max_bytes):
-                start, rest = position.offset, rest[len(data) :]
+                start = position.offset
+                rest = rest[len(data) :]
                 position, sample = _after(position, sample, data)
                 yield start, data, position
     if rest and is_complete:

@@ -24,7 +24,8 @@ class FileMatcher:
     """
 
     def __init__(self, files: Mapping[str, LogFile], since_ns: int) -> None:
-        self.files, self._since_ns = files, since_ns
+        self.files = files
+        self._since_ns = since_ns
         self.free = {
             path: file
             for path, file in files.items()

@@ -64,7 +64,8 @@ class Follower:
 
     def _read_all(self) -> Generator[Chunk[Any, Any], None, bool]:
         """Read all files, the oldest first. Return whether no log has to wait for the next scan."""
-        positions, files = self._tracker.positions, self._tracker.files
+        positions = self._tracker.positions
+        files = self._tracker.files
         self._read_to_end = {
             name: state for name, state in self._read_to_end.items() if name in files
         }
@@ -100,7 +101,10 @@ class Follower:
             self._tracker.release(name)
 
     def _chunk(self, log: str, path: str, offset: int, data: bytes) -> Chunk[Any, Any]:
-        records, bad_rows, key, is_cut = [], [], path_text(log), isinstance(data, Piece)
+        records = []
+        bad_rows = []
+        key = path_text(log)
+        is_cut = isinstance(data, Piece)
         record_of = self._following.record_of
         for raw in data.removesuffix(b"\n").split(b"\n"):
             # After copytruncate, a program that does not append leaves zeros before its next line.

@@ -36,7 +36,8 @@ class LogSearch:
     """
 
     def __init__(self, pattern: FilePattern, rotated: FilePattern | None) -> None:
-        self._pattern, self._rotated = pattern, rotated
+        self._pattern = pattern
+        self._rotated = rotated
         self.problems: Problems = {}
         """What the last scan could not list."""
         self.other_logs: set[str] = set()
@@ -47,7 +48,9 @@ class LogSearch:
 
     def scan(self, positions: Collection[Position]) -> dict[str, LogFile]:
         """The pattern's files, the candidates, and the files with the inode of a position, by path."""
-        self.problems, self._last_listings, self._listings = {}, self._listings, {}
+        self.problems = {}
+        self._last_listings = self._listings
+        self._listings = {}
         remembered = (
             position.log for position in positions if position.is_skipped and not position.inode
         )
@@ -68,13 +71,16 @@ class LogSearch:
         ]
         others = sorted({*candidates, *packed} - matched.keys())
         paths = dict.fromkeys([*matched, *others, *sorted(renamed)])
-        before, self._files = self._files, {}
+        before = self._files
+        self._files = {}
         for path, status in regular_files(paths, self.problems, matched).items():
             file = LogFile(path, status)
             state = status.st_dev, status.st_ino or path, file.stamp, file.is_packed
             file = self._files[state] = before.get(state, file)
-            file.path, file.resembles = path, candidates.get(path, {})
-            file.is_in_pattern, file.was_in_pattern = path in matched, path in packed
+            file.resembles = candidates.get(path, {})
+            file.path = path
+            file.is_in_pattern = path in matched
+            file.was_in_pattern = path in packed
         return {file.path: file for file in self._files.values()}
 
     def _candidates(self, homes: dict[str, set[str]], known: set[str]) -> Candidates:
@@ -143,7 +149,8 @@ class LogSearch:
         if folder not in self._listings:
             listing = _Listing(folder)
             with noting_problem(folder, listing.problems):
-                status, last = os.stat(folder), self._last_listings.get(folder)
+                status = os.stat(folder)
+                last = self._last_listings.get(folder)
                 if last is not None and last.stamp == (status.st_ino, status.st_ctime_ns):
                     listing = last
                 else:

@@ -63,7 +63,8 @@ class LogTracker:
         Raises:
             FileMovedError: a rotation came between. The next scan sees all of it.
         """
-        before, self._found = self._found, self._search.scan(self.positions.values())
+        before = self._found
+        self._found = self._search.scan(self.positions.values())
         changed = [file for path, file in self._found.items() if before.get(path) is not file]
         for file in self._found.values():
             if not file.is_damaged and (file.problem or before.get(file.path) is not file):
@@ -80,7 +81,8 @@ class LogTracker:
         if self._since_ns is None:
             self._since_ns = self._changes[_SINCE] = since_ns
         if self._is_new_search:
-            self._changes[_SEARCH], self._is_new_search = self._search_mark, False
+            self._changes[_SEARCH] = self._search_mark
+            self._is_new_search = False
         self._apply(assignment)
         self._remember_other_logs()
         self._has_scanned = True
@@ -104,7 +106,8 @@ class LogTracker:
             self._changes[name] = msgspec.to_builtins(position)
 
     def take_changes(self) -> dict[str, Any]:
-        changes, self._changes = self._changes, {}
+        changes = self._changes
+        self._changes = {}
         return changes
 
     def release(self, name: str) -> None:

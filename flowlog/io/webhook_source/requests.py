@@ -91,7 +91,9 @@ class Inbox:
         """The requests since the last call, after a short wait. Bad ones are answered at once."""
         with self._changed:
             self._changed.wait_for(lambda: self._waiting, _TAKE_WAIT_S)
-            self._taken, self._waiting, self._waiting_bytes = self._waiting, [], 0
+            self._taken = self._waiting
+            self._waiting = []
+            self._waiting_bytes = 0
         records = []
         for body, answer in self._taken:
             try:
@@ -155,7 +157,8 @@ class Inbox:
         Whatever the topic would not take is the sender's error: no request may stop the worker.
         """
         try:
-            value, key = self._decode(body), ""
+            value = self._decode(body)
+            key = ""
             if value is None:
                 raise ValueError("it is null")
             if self._hook.key is not None and not isinstance(key := self._hook.key(value), str):

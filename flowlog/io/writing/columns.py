@@ -118,10 +118,12 @@ def layout_of(run: SinkRun, *, key: KeyNames = None, timestamp: str | None = Non
     Raises:
         ConnectorError: two columns have one name, or `key` does not fit the key's type.
     """
-    key_type, is_windowed = run.key_type, typing.get_origin(run.key_type) is Windowed
+    key_type = run.key_type
+    is_windowed = typing.get_origin(run.key_type) is Windowed
     if is_windowed:
         (key_type,) = typing.get_args(key_type)
-    of_key, of_value = describe(key_type), describe(run.value_type)
+    of_key = describe(key_type)
+    of_value = describe(run.value_type)
     key = run.key_names if key is None else key
     keys = _key_cells(of_key, "key", key)
     if run.is_table and not keys:
@@ -200,7 +202,8 @@ def _cell(field: DataField, code: str) -> _Cell:
 
 
 def _was_json(field: DataField) -> bool:
-    hint, described = field.hint, field.type
+    hint = field.hint
+    described = field.type
     is_hidden = is_generic(hint) or typing.get_origin(hint) is Final or described.cls is bytearray
     return is_hidden or described.kind in ("duration", "union")
 

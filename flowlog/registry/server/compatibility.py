@@ -63,7 +63,8 @@ def relevant(versions: Sequence[Version], level: str) -> Sequence[Version]:
 
 def problems(state: State, schema: Schema, earlier: Sequence[Version], level: str) -> list[str]:
     """Why the schema is not compatible with each of these versions."""
-    new, found = parsed(state, schema), []
+    new = parsed(state, schema)
+    found = []
     for previous in () if level == "NONE" else reversed(earlier):
         if previous.type != schema.type:
             found.append(

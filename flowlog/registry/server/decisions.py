@@ -125,7 +125,8 @@ def delete_subject(state: State, subject: str, *, permanent: bool) -> Decision:
 
     Answers with the numbers of its versions. Its own level and mode go with it.
     """
-    versions, live = state.existing(subject, deleted=True), state.versions(subject)
+    versions = state.existing(subject, deleted=True)
+    live = state.versions(subject)
     if permanent and live:
         raise RefusedError(Refusal.SUBJECT_NOT_SOFT_DELETED, f"first soft-delete {subject!r}")
     if not permanent and not live:

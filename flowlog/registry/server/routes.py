@@ -120,7 +120,8 @@ class _Call:
 
     def visible(self, state: State) -> list[Version]:
         """The versions that `subjectPrefix`, `deleted` and `deletedOnly` ask for."""
-        only, prefix = self.flag("deletedOnly"), self.query.get("subjectPrefix", "")
+        only = self.flag("deletedOnly")
+        prefix = self.query.get("subjectPrefix", "")
         found = state.all_versions(deleted=only or self.flag("deleted"))
         prefix = prefix.removeprefix(":*:")  # any context
         return [
@@ -191,7 +192,8 @@ class _Call:
         return self.page([stored.version for stored in found if stored.deleted >= only])
 
     def version(self, subject: str, version: str) -> Any:
-        number, deleted = _version(version), self.flag("deleted")
+        number = _version(version)
+        deleted = self.flag("deleted")
         return self.store.read(
             lambda s: self.document(s, s.version(subject, number, deleted=deleted))
         )
@@ -241,7 +243,8 @@ class _Call:
         )
 
     def delete_version(self, subject: str, version: str) -> Any:
-        number, permanent = _version(version), self.flag("permanent")
+        number = _version(version)
+        permanent = self.flag("permanent")
         return self.store.change(
             lambda state: decisions.delete_version(state, subject, number, permanent=permanent)
         )
@@ -250,7 +253,8 @@ class _Call:
         schema = self.submitted()
 
         def look(state: State) -> list[str]:
-            level, earlier = state.level(subject), state.versions(subject)
+            level = state.level(subject)
+            earlier = state.versions(subject)
             if version is not None and (earlier or _version(version) != -1):
                 earlier = [state.version(subject, _version(version))]
             return problems(state, schema, relevant(earlier, level), level)
@@ -284,7 +288,8 @@ class _Call:
         return {"mode": mode}
 
     def set_mode(self, subject: str | None = None) -> Any:
-        mode, force = self.setting("mode", Refusal.INVALID_MODE), self.flag("force")
+        mode = self.setting("mode", Refusal.INVALID_MODE)
+        force = self.flag("force")
         return {
             "mode": self.store.change(lambda s: decisions.set_mode(s, subject, mode, force=force))
         }
@@ -426,15 +431,19 @@ async def _body(request: Request) -> bytes:
 
 
 def _failure(error: Exception) -> Response:
-    number, message = int(Refusal.STORE_FAILED), str(error)
+    number = int(Refusal.STORE_FAILED)
+    message = str(error)
     if isinstance(error, RefusedError):
         number = error.number
     elif isinstance(error, DeniedError):
-        number, message = Refusal.DENIED, f"{error}; {error.hint}"
+        number = Refusal.DENIED
+        message = f"{error}; {error.hint}"
     elif isinstance(error, InvalidSchemaError):
-        number, message = Refusal.INVALID_SCHEMA, f"the schema is not valid: {error}"
+        number = Refusal.INVALID_SCHEMA
+        message = f"the schema is not valid: {error}"
     elif isinstance(error, MissingExtraError):
-        number, message = Refusal.NOT_INSTALLED, f"{error}; on the broker: {error.hint}"
+        number = Refusal.NOT_INSTALLED
+        message = f"{error}; on the broker: {error.hint}"
     else:
         log.warning("the schema registry cannot answer: %s", error, extra=RARELY)
     return _json({"error_code": int(number), "message": message}, int(str(int(number))[:3]))

@@ -108,7 +108,8 @@ class Store:
         """
         from confluent_kafka import KafkaException
 
-        deadline_s, pause_s = time.monotonic() + WAIT_S, 0.0
+        deadline_s = time.monotonic() + WAIT_S
+        pause_s = 0.0
         with self._turn():
             while True:
                 self._catch_up()
@@ -140,7 +141,8 @@ class Store:
     def _forget(self) -> None:
         self._reader.close()
         self._producer = None
-        self.state, self._next_offset = State(), 0
+        self.state = State()
+        self._next_offset = 0
 
     # Reading
 
@@ -207,7 +209,8 @@ class Store:
 
         The producer is kept only if the state has all that it wrote.
         """
-        producer, self._producer = self._producer, None
+        producer = self._producer
+        self._producer = None
         offsets: list[int] = []
 
         def note(error: Any, message: Any) -> None:

@@ -84,7 +84,8 @@ class Parsed:
         return type_of_avro(self.schema, self.named)
 
     def cannot_read(self, writer: Parsed) -> Iterator[str]:
-        reader_schema, writer_schema = self._apache, writer._apache
+        reader_schema = self._apache
+        writer_schema = writer._apache
         from avro import compatibility
 
         checker = compatibility.ReaderWriterCompatibilityChecker()
@@ -93,13 +94,15 @@ class Parsed:
             kinds = sorted({kind.value.replace("_", " ") for kind in result.incompatibilities})
             yield f"{', '.join(kinds)}: {'; '.join(sorted(result.messages))}"
         for place, written, read in self.pairs(writer):  # The library compares only the bytes.
-            before, after = _meaning(written), _meaning(read)
+            before = _meaning(written)
+            after = _meaning(read)
             if before and after and before != after:
                 yield f"{place} is written as {before} and would be read as {after}"
 
     def pairs(self, writer: Parsed) -> Iterator[tuple[str, Any, Any]]:
         """Each type in the writer's schema that has a counterpart here: its place, and the two."""
-        waiting, seen = [("the value", writer.schema, self.schema)], set()
+        waiting = [("the value", writer.schema, self.schema)]
+        seen = set()
         while waiting:
             place, writtens, reads = waiting.pop()
             for written in writer._branches(writtens):
@@ -151,7 +154,8 @@ class Parsed:
 
         With `marks_branches`, a dict that would fit several branches of its union names its own.
         """
-        stream, final = BytesIO(data), reader or self
+        stream = BytesIO(data)
+        final = reader or self
         stream.seek(start)
         marks = marks_branches and final._unions.are_unclear
         datum = fastavro.schemaless_reader(stream, self.schema, reader and reader.schema, marks)
@@ -168,7 +172,8 @@ class Parsed:
 
         fastavro takes a default as JSON spells it, and knows only the writer's logical types.
         """
-        kind, branches = type(datum), self._branches(schema)
+        kind = type(datum)
+        branches = self._branches(schema)
         if len(branches) > 1:
             branches = [branch for branch in branches if _may_hold(branch, datum)]
         if len(branches) != 1:
@@ -201,7 +206,8 @@ class Parsed:
             return self._write(self._completed(self.schema, datum))
 
     def _write(self, datum: Any) -> bytes:
-        stream, chooses = BytesIO(), self._unions.are_unclear
+        stream = BytesIO()
+        chooses = self._unions.are_unclear
         if chooses:
             datum = self._unions.chosen(self.schema, datum)
         fastavro.schemaless_writer(stream, self.schema, datum, disable_tuple_notation=not chooses)

@@ -102,7 +102,8 @@ class _Comparison:
             yield f"{path} is not allowed by the reader"
             return
         writer = writer.of({}) if writer.schema is True else writer
-        read, written = reader.schema, writer.schema
+        read = reader.schema
+        written = writer.schema
         if not read.keys() - _NOTES or self._is_same(reader, writer, set()):
             return
         if "$ref" in written:  # Some drafts ignore what is beside it, so that promises nothing.
@@ -124,7 +125,8 @@ class _Comparison:
             yield from self._keywords(reader, writer, path)
 
     def _keywords(self, reader: Part, writer: Part, path: str) -> Iterator[str]:
-        read, written = reader.schema, writer.schema
+        read = reader.schema
+        written = writer.schema
         types = _types(written)
         if lost := types - _declared_types(read):
             yield f"{path} may be {' or '.join(sorted(lost))}, which the reader refuses"
@@ -155,7 +157,8 @@ class _Comparison:
                     yield f"{path} may fit several branches of oneOf, which cannot be judged"
 
     def _object(self, reader: Part, writer: Part, path: str) -> Iterator[str]:
-        read, written = reader.schema, writer.schema
+        read = reader.schema
+        written = writer.schema
         for name in sorted({*read.get("required", ())} - {*written.get("required", ())}):
             yield f"{path}.{name} is required, and the writer may leave it out"
         for name in {**read.get("properties", {}), **written.get("properties", {})}:
@@ -180,7 +183,8 @@ class _Comparison:
         )
 
     def _array(self, reader: Part, writer: Part, path: str) -> Iterator[str]:
-        read, written = _items(reader.schema), _items(writer.schema)
+        read = _items(reader.schema)
+        written = _items(writer.schema)
         count = max(len(read), len(written))
         for at in range(min(count, int(writer.schema.get("maxItems", count)))):
             own, other = (schemas[min(at, len(schemas) - 1)] for schemas in (read, written))
@@ -276,11 +280,13 @@ def _by_type(part: Part) -> list[Part]:
 
 def _may_meet(first: Part, second: Part) -> bool:
     """False if no value fits both, as their types or a tag show."""
-    own, other = _followed(first), _followed(second)
+    own = _followed(first)
+    other = _followed(second)
     if not (isinstance(own.schema, dict) and isinstance(other.schema, dict)):
         return own.schema is not False and other.schema is not False
     shared = _types(own.schema) & _types(other.schema)
-    values, others = _values(own.schema), _values(other.schema)
+    values = _values(own.schema)
+    others = _values(other.schema)
     if shared == {"string"} and values is not None and others is not None:
         return bool(values & others)
     if shared != {"object"}:
@@ -296,7 +302,8 @@ def _followed(part: Part) -> Part:
 
 def _of_property(part: Part, name: str) -> list[Part]:
     """The schemas that all apply to a property."""
-    named, patterns = part.schema.get("properties", {}), part.schema.get("patternProperties", {})
+    named = part.schema.get("properties", {})
+    patterns = part.schema.get("patternProperties", {})
     found = [named[name]] if name in named else []
     found += [schema for pattern, schema in patterns.items() if re.search(pattern, name)]
     return [part.of(schema) for schema in found or [part.schema.get("additionalProperties", True)]]

@@ -134,7 +134,8 @@ class Parsed:
 
     def json_encoder(self, message: str | None) -> Callable[[bytes], bytes]:
         descriptor = self.message_at([0]) if message is None else self._named(message)
-        head, kind = indexes_of(descriptor), message_factory.GetMessageClass(descriptor)
+        head = indexes_of(descriptor)
+        kind = message_factory.GetMessageClass(descriptor)
 
         def encode(text: bytes) -> bytes:
             parsed = json_format.Parse(text, kind(), descriptor_pool=self._pool)
@@ -158,7 +159,8 @@ def message_json(message: Any) -> bytes:
 def indexes_of(descriptor: Any) -> bytes:
     """What a payload of this message begins with. Raises ValueError if that may mean another one."""
     file = FileDescriptorProto.FromString(descriptor.file.serialized_pb)
-    protos, indexes = file.message_type, []
+    protos = file.message_type
+    indexes = []
     for name in local_name(descriptor).split("."):
         indexes.append([proto.name for proto in protos].index(name))
         protos = protos[indexes[-1]].nested_type
@@ -180,7 +182,8 @@ def _name_at(file: Any, indexes: Sequence[int]) -> str:
     """
     found = set()
     for counts_maps in True, False:
-        protos, names = file.message_type, []
+        protos = file.message_type
+        names = []
         for index in indexes:
             protos = [proto for proto in protos if counts_maps or not proto.options.map_entry]
             if not 0 <= index < len(protos) or protos[index].options.map_entry:
@@ -204,7 +207,8 @@ def read_indexes(data: bytes, start: int) -> tuple[tuple[int, ...], int]:
     numbers: list[int] = []
     number = shift = 0
     for at in range(start, min(len(data), start + 500)):
-        number, shift = number | (data[at] & 0x7F) << shift, shift + 7
+        number = number | (data[at] & 0x7F) << shift
+        shift += 7
         if data[at] < 0x80:
             numbers.append(number >> 1 ^ -(number & 1))
             number = shift = 0

@@ -43,7 +43,8 @@ def _message_problems(reader: Any, writer: Any, seen: set[str]) -> Iterator[str]
     if writer.full_name in seen:
         return
     seen.add(writer.full_name)
-    read, written = reader.fields_by_number, writer.fields_by_number
+    read = reader.fields_by_number
+    written = writer.fields_by_number
     for field in reader.fields:
         other = written.get(field.number)
         if _has_label(field, "required") and not (other and _has_label(other, "required")):

@@ -52,7 +52,8 @@ class _Printer:
 
     def _members(self, message: Any) -> Iterator[str]:
         """A map field defines a nested message, and must keep its place among the others."""
-        nested, printed = list(message.nested_type), set()
+        nested = list(message.nested_type)
+        printed = set()
         maps = {inner.name: inner for inner in nested if inner.options.map_entry}
         for field in message.field:
             entry = maps.get(field.type_name.rpartition(".")[2])

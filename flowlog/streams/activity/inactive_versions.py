@@ -35,7 +35,8 @@ class InactiveVersion(Struct, frozen=True):
 
 def inactive_versions(name: str, versions: Versions, now_ms: int) -> dict[str, InactiveVersion]:
     """The versions that are not live, by application id."""
-    inactive, live = {}, application_id(name, versions.live)
+    inactive = {}
+    live = application_id(name, versions.live)
     for version, state, text in _states(versions, now_ms):
         app = application_id(name, version)
         inactive[app] = InactiveVersion(app, live, state, f"version {version} of {name} {text}")

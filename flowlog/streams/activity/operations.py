@@ -92,7 +92,8 @@ def _task_count(positions: Positions, table: str) -> int:
 def _build(build: BuildProgress, positions: Positions) -> Iterator[OperationProgress]:
     if not build.step:
         return
-    versions, note = build.versions, _BUILD_STEPS[build.step]
+    versions = build.versions
+    note = _BUILD_STEPS[build.step]
     if build.step != "held" and not build.has_workers:
         command = "rollback" if versions.is_rollback else "promote"
         note = f"it has no worker. If the command has ended, flowlog app {command} continues it"
@@ -139,10 +140,8 @@ def _backfills(positions: Positions) -> Iterator[OperationProgress]:
         for backfill in position.backfilled
     }
     for targets, own in sorted(pending.items()):
-        subject, note = (
-            ", ".join(targets),
-            f"from {', '.join(sorted({backfill.topic for _, backfill in own}))}",
-        )
+        subject = ", ".join(targets)
+        note = f"from {', '.join(sorted({backfill.topic for _, backfill in own}))}"
         if any(backfill.end_offset == END_UNKNOWN for _, backfill in own):
             yield OperationProgress("backfill", subject, len(dict(own)), 0, note=note)
             continue
@@ -169,7 +168,8 @@ def _repartitioning(admin: Admin, app: str, positions: Positions) -> Iterator[Op
     attempts = read_attempts(admin, app) if reset_topic(app) in admin.partition_counts() else []
     if not attempts or (move := attempts[-1].move) is None:
         return
-    goal, splits = move.placement, PlacementLog(admin, app).read().splits
+    goal = move.placement
+    splits = PlacementLog(admin, app).read().splits
     changelogs = {
         changelog_topic(app, name) for position in positions.values() for name in position.stores
     }

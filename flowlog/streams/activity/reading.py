@@ -164,7 +164,8 @@ def read_worker(access: HttpSettings, app: str, address: str) -> WorkerReport | 
     """The report of the worker at HOST:PORT, or why there is none."""
     try:
         with open_request(access, address, "GET", PATH, timeout_s=TIMEOUT_S) as response:
-            status, body = response.status, response.read(REPORT_BYTES_MAX)
+            status = response.status
+            body = response.read(REPORT_BYTES_MAX)
     except AccessError as error:
         return str(error)
     except OSError as error:

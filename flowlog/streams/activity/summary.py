@@ -187,9 +187,13 @@ def _step(name: str, reports: Sequence[WorkerReport], spans: Sequence[Span]) -> 
     for step in totals:
         outcomes.update(step.outcomes)
     rates: dict[str, float] = {}
-    shares, running_calls, committed_share = [], 0.0, 0.0
+    shares = []
+    running_calls = 0.0
+    committed_share = 0.0
     for span in spans:
-        old, new, length_s = _step_in(span[0], name), _step_in(span[1], name), _length_s(span)
+        old = _step_in(span[0], name)
+        new = _step_in(span[1], name)
+        length_s = _length_s(span)
         _add_rates(rates, old.outcomes, new.outcomes, length_s)
         shares.append((new.busy_s - old.busy_s) / length_s)
         running_calls += (new.call_s - old.call_s) / length_s

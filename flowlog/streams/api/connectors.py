@@ -83,7 +83,8 @@ class SourceDecorator:
         """Declare the source and its topic."""
         if not isinstance(source, Source):
             raise ConfigError(f"{source!r} is not a source", hint="as in fl.io.files(...)")
-        app, info = self.app, source.info
+        app = self.app
+        info = source.info
         if self.history and (info.is_endless or info.on_every_worker):
             raise ConfigError(
                 f"source {self.name} never ends, so with history=True no window would ever close",
@@ -141,7 +142,8 @@ def add_connector_sink(
     on_error = policies.checked(on_error or app.on_error)
     app._check_connector_name(name)
     table = None
-    keep_ms, writer = to_ms(_DEFAULT_KEEP if keep is None else keep), None
+    keep_ms = to_ms(_DEFAULT_KEEP if keep is None else keep)
+    writer = None
     if isinstance(stream, Topic):
         if keep is not None:
             raise ConfigError(
@@ -156,7 +158,8 @@ def add_connector_sink(
         writer = add_sink(node, topic)
         writer.backfill = backfill and not stream._is_table
         if stream._is_table and isinstance(node, StoreNode):
-            table, writer.feeds_table_sink = node, True
+            table = node
+            writer.feeds_table_sink = True
     app._add_connector(
         DeclaredSink(
             app=app.name,

@@ -242,7 +242,8 @@ class StreamDecorator[K, V, Written = Any]:
 
     def _check_async(self, read: Function) -> None:
         """Check the options that need the pool of calls."""
-        is_async, options = read.form is Form.COROUTINE, self._options
+        is_async = read.form is Form.COROUTINE
+        options = self._options
         is_pooled = is_async or options.needing_pool or (options.concurrency and not read.has_state)
         if is_pooled and read.has_state:
             self._check_calls_with_state(read)
@@ -521,7 +522,9 @@ def add_latest(
     node = _fold_node(app, parent, checked_name(name, "table"), TableOptions(), kind)
     node.remedy = "give to_table by_time=True"
     node.state_serde = node.value_serde = serde
-    node.function, node.init, node.takes_deletes = _latest, type(None), True
+    node.init = type(None)
+    node.function = _latest
+    node.takes_deletes = True
     node.keeps_latest = True
     return node
 
@@ -544,14 +547,17 @@ def add_window_rows(
     serde = serde or windows.result_serde
     node = _fold_node(app, windows, checked_name(name, "table"), TableOptions(), WindowRowsNode)
     node.state_serde = node.value_serde = serde
-    node.function, node.init, node.takes_deletes = _latest, type(None), True
+    node.init = type(None)
+    node.function = _latest
+    node.takes_deletes = True
     node.keeps_rows = row is None
     if row is not None:
 
         def latest(state: Any, value: Any, context: Ctx) -> Any:
             return _latest(state, None if value is None else row(context.key, value))
 
-        node.function, node.takes_context = latest, True
+        node.function = latest
+        node.takes_context = True
     return node
 
 
@@ -604,7 +610,8 @@ def add_aggregation(
     parent = source._as_node()
     given = parent.given_serde or known_value_serde(parent)
     ready = aggregation.for_values(given.type, row_type=given.row_type)
-    keyed, kind = _keyed(source, name, options), KeyedFoldNode
+    keyed = _keyed(source, name, options)
+    kind = KeyedFoldNode
     if isinstance(keyed, TableKeyNode | ChangesNode):
         ready = aggregation.for_values(given.type, row_type=given.row_type, subtracts=True)
         if options.drop_empty:
@@ -613,7 +620,8 @@ def add_aggregation(
         kind = GroupFoldNode if ready.sorted_columns else kind
     node = _fold_node(app, keyed, name, options, kind)
     node.aggregation = ready
-    node.state_serde, node.value_serde = ready.state_serde, ready.result_serde
+    node.state_serde = ready.state_serde
+    node.value_serde = ready.result_serde
     return node
 
 
@@ -637,7 +645,8 @@ def _fold_node(
     """Add a counting table, which the caller may turn into another kind of fold."""
     folds_rows = isinstance(parent, TableKeyNode | ChangesNode)
     if options.drop_empty or kind is GroupFoldNode or parent.emits_changes:
-        parent, kind = _rows_with_identities(parent, name, options), GroupFoldNode
+        parent = _rows_with_identities(parent, name, options)
+        kind = GroupFoldNode
     if folds_rows and options.window is not None:
         _check_window_over_rows(name, parent.parents[0], options.window, options.late)
     key_serde = parent.key_serde or STR

@@ -101,7 +101,8 @@ def replace_with_key_node(rows: TableKeyNode) -> KeyNode:
     for child in node.children:
         child.parents[child.parents.index(rows)] = node
         if isinstance(child, FoldNode):
-            child.folds_rows, child.input_value_serde = False, rows.row_serde
+            child.folds_rows = False
+            child.input_value_serde = rows.row_serde
     return node
 
 
@@ -123,7 +124,8 @@ def _allow_changes(node: KeyNode) -> None:
 
 def _checking_repeats(node: FoldNode, table: str) -> Callable[..., Any]:
     """The fold's function, which raises if a second copy of a row would change the state."""
-    fold, name = node.function, node.name
+    fold = node.function
+    name = node.name
     assert fold is not None, name
 
     @wraps(fold)

@@ -122,7 +122,8 @@ class Aggregate[K, S, C = Any, E = Any](Indexable[K, S, S]):
                 f"aggregate {name} would decide commands twice after a crash",
                 hint='leave out processing="at_least_once"',
             )
-        self._app, self.name = app, checked_name(name, "aggregate")
+        self._app = app
+        self.name = checked_name(name, "aggregate")
         topics = AggregateTopics(*(f"{app.name}-{name}-{role}" for role in AggregateTopics._fields))
         secrets_topic = f"{app.name}-{name}-secrets" if erasable else ""
         if taken := sorted(app._topics.keys() & {*topics, secrets_topic}):
@@ -204,7 +205,9 @@ class Aggregate[K, S, C = Any, E = Any](Indexable[K, S, S]):
         self, partitions: int | None, events_config: Mapping[str, str]
     ) -> Topic[K, Any]:
         """Declare the aggregate's topics. Return that of its commands."""
-        app, node, model = self._app, self._node, self._node.model
+        app = self._app
+        node = self._node
+        model = self._node.model
         kept_ms = max(KEPT_MIN_MS, model.remember_ms)
         commands = {
             "retention.ms": str(kept_ms),
@@ -359,7 +362,8 @@ class Aggregate[K, S, C = Any, E = Any](Indexable[K, S, S]):
         self, keys: Iterable[K], *, after: After = None, wait: Duration = WAIT
     ) -> list[S]:
         """The current state of each key, in the order of the keys; see `Table.get_many`."""
-        queries, wanted = self._app._live_queries(), listed_keys(keys)
+        queries = self._app._live_queries()
+        wanted = listed_keys(keys)
         await self._after(after, wait, wanted)
         return await in_thread(partial(self._states, wanted, queries, wait))
 

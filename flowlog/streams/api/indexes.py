@@ -67,7 +67,8 @@ class Indexable[K, V, R]:
         Raises:
             ConfigError: there is no such field, its values have no order, or the name is taken.
         """
-        node, by = self._as_node(), by or ("",)
+        node = self._as_node()
+        by = by or ("",)
         return Index(self._app, node, _declare(node, name or _name_of(by), by))
 
     def top(
@@ -101,7 +102,8 @@ class Indexable[K, V, R]:
                 f"a ranking has 1 to {PAGE_ROWS} rows, not {size!r}",
                 hint="for more, read an index with descending=True",
             )
-        node, groups = self._as_node(), [per] if isinstance(per, str) or callable(per) else per
+        node = self._as_node()
+        groups = [per] if isinstance(per, str) or callable(per) else per
         if name is None:
             name = f"{'lowest' if lowest else 'top'}-{size}-{_name_of([by])}"
             name += f"-per-{_name_of(groups)}" if groups else ""
@@ -143,7 +145,9 @@ class _DeclaredIndex[K, R]:
     """The base of `Index` and `Ranking`: a table's index, whose queries give keys K and values R."""
 
     def __init__(self, app: AppCore, node: StoreNode, index: TableIndex) -> None:
-        self._app, self._node, self._index = app, node, index
+        self._app = app
+        self._node = node
+        self._index = index
         self._queries: Callable[[], QueryService] = app._live_queries
 
     @property
@@ -251,7 +255,8 @@ class Ranking[K, R](_DeclaredIndex[K, R]):
         Raises:
             StateError: WINDOWS_EXPIRED, the window is past its retention; or as `Index.find`.
         """
-        options, queries = read_options(wait, stale_ok, after), self._queries()
+        options = read_options(wait, stale_ok, after)
+        queries = self._queries()
         await WriteWait(self._node, queries, after, wait).wait_async()
         bound = self._through(
             lambda: queries

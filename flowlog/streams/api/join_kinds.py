@@ -52,7 +52,8 @@ class JoinKind:
                 raise ConfigError(f"a join of {self.name} has no {option}=", hint=_HINTS[option])
 
 
-_LEFT, _OUTER = ("inner", "left"), ("inner", "left", "outer")
+_LEFT = ("inner", "left")
+_OUTER = ("inner", "left", "outer")
 LOOKUP: Final = JoinKind("a stream with a table", _LEFT, ("on",))
 AS_OF: Final = JoinKind("a stream with a table's history", _LEFT, ("history", "on", *_WAITING))
 GLOBAL: Final = JoinKind("a stream with a global table", _LEFT, ("on", "history"))

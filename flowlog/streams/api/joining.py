@@ -197,7 +197,8 @@ def _check_window_rows(left: Node, right: Node, options: JoinOptions) -> None:
 
     Rows that are windows expire without a delete, so their partners must expire with them.
     """
-    left_window, right_window = left.window_of_rows, right.window_of_rows
+    left_window = left.window_of_rows
+    right_window = right.window_of_rows
     is_by_key = options.within is None and options.left_key is None
     if (left_window or right_window) and not (left_window == right_window and is_by_key):
         raise ConfigError(
@@ -292,7 +293,8 @@ class JoinDecorator[K, A, B, Written = Any]:
         """
         read = read_function(function, caller_locals(1))
         name = checked_name(self._options.name or step_name(function), "step")
-        left, right = self._left._as_node(), self._right._as_node()
+        left = self._left._as_node()
+        right = self._right._as_node()
         is_global = isinstance(right, GlobalTableNode)
         if not is_global:
             left = self._under_right_keys(name, right)
@@ -311,10 +313,12 @@ class JoinDecorator[K, A, B, Written = Any]:
 
     def _under_right_keys(self, name: str, right: Node) -> Node:
         """The left records, grouped by `on=` if there is one."""
-        left, options = self._left._as_node(), self._options
+        left = self._left._as_node()
+        options = self._options
         if options.on is None:
             return left
-        key_of, serde = function_of(options.on, left.value_serde), left.value_serde
+        key_of = function_of(options.on, left.value_serde)
+        serde = left.value_serde
         key_type = selected_key_type(key_of, serde)
         if key_type in (UNSET, Any):
             key_type = right.key_serde or STR
@@ -414,7 +418,8 @@ class TableJoinDecorator[K, A, B, Written = Any]:
             TopologyError: types that do not fit or are not known.
         """
         read = read_function(function, caller_locals(1))
-        left, right = self._left._as_node(), self._right._as_node()
+        left = self._left._as_node()
+        right = self._right._as_node()
         name = checked_name(self._options.name or step_name(function), "table")
         if read.form is not Form.PLAIN:
             raise ConfigError(
@@ -591,7 +596,8 @@ def _check_keys(left: Node, right: Node) -> None:
     Raises:
         TopologyError: the keys are of different types.
     """
-    left_keys, right_keys = left.key_serde, right.key_serde
+    left_keys = left.key_serde
+    right_keys = right.key_serde
     if left_keys is not None and right_keys is not None and left_keys != right_keys:
         first, second = (
             serde.name if left_keys.type == right_keys.type else type_name(serde.type)

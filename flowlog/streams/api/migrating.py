@@ -31,5 +31,6 @@ def add_migration(node: Node, function: Function) -> None:
             f"a migration of {node.name} must be a plain function that names both types",
             hint="as in def _(old: SpentV1) -> Spent",
         )
-    old, new = serde_for(function.first_type), serde_for(function.result_type)
+    old = serde_for(function.first_type)
+    new = serde_for(function.result_type)
     node.own_migrations.append(StateMigration(function.call, old, new))

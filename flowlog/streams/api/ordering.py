@@ -72,7 +72,8 @@ class Ordered:
         return self._sorter(self.name, takes_deletes=True)
 
     def distinct(self, id_of: Selector | None, within: Duration | None) -> Node:
-        serde, within_ms = self._serde, None if within is None else to_ms(within)
+        serde = self._serde
+        within_ms = None if within is None else to_ms(within)
         if not (id_of is None or isinstance(id_of, str)):
             id_of = function_of(id_of, serde)
         whole = dict if is_dict(serde.type) else serde.encode  # A dict's order must not count.
@@ -82,7 +83,8 @@ class Ordered:
 
     def lag(self, distance: int) -> Node:
         _check_count("lag", distance)
-        kind, row = self._serde.type, self._serde.row_type
+        kind = self._serde.type
+        row = self._serde.row_type
         serde = _pair_serde(kind, kind | None, row and (row, row | None))
         logic = Lag(distance, with_round_trips(self._serde, "value", self.name, keeps_shapes=True))
         return self._step("lag", logic.step, serde, [wiring.Lag(distance)], [])
@@ -93,7 +95,8 @@ class Ordered:
         if over is not None and rows is not None:
             raise ConfigError(f"{self.name}: give over= or rows=, not both")
         ready, states = self._aggregation(agg)
-        results, row = ready.result_serde.row_type or ready.result_serde.type, self._serde.row_type
+        results = ready.result_serde.row_type or ready.result_serde.type
+        row = self._serde.row_type
         serde = _pair_serde(self._serde.type, results, row and (row, results))
         if rows is None:
             length_ms = None if over is None else to_ms(over)
@@ -179,7 +182,8 @@ class Ordered:
         ttl_ms: int | None = None,
         takes_peers: bool = False,
     ) -> Node:
-        read, parent = read_function(function), self._sorted()
+        read = read_function(function)
+        parent = self._sorted()
         maps = {
             name: StateMapNode(
                 name=f"{self.name}-{name}",

@@ -42,7 +42,9 @@ def add_ranked_table(
     _check_ranked(checked_name(name, "table"), table, backfill=backfill)
     row_serde = None if row is None else _row_serde(table, row)
     *groups, score = (part.read for part in index.parts)
-    window, key_serde, is_lowest = table.window, table.state_key_serde, index.lowest
+    window = table.window
+    key_serde = table.state_key_serde
+    is_lowest = index.lowest
     if window is not None:
         assert isinstance(table, FoldNode), table.name
         table = add_window_rows(app, table, f"{name}-windows", None)
@@ -60,7 +62,9 @@ def add_ranked_table(
     grouped.window_bytes_in_key = 0 if window is None else START_BYTES
     rules = TopRules(index.top, ties_descend=not is_lowest, is_numbered=row is not None)
     top = row_steps.top_rows(grouped, order_of, rules, name=f"{name}-rows")
-    top.order_functions, top.expires_with, top.backfill = tuple(index.functions), window, backfill
+    top.order_functions = tuple(index.functions)
+    top.expires_with = window
+    top.backfill = backfill
     fields = ", ".join(
         "a function" if field is None else repr(field) for field in index.listed().fields
     )

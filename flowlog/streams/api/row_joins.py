@@ -63,7 +63,9 @@ class RowJoinDecorator[K, **P, Written = Any]:
             raise ConfigError(
                 f'how="{how}" joins two tables', hint='for a stream, use how="left" and filter'
             )
-        self._app, self._how, self._options = app, how, options
+        self._app = app
+        self._how = how
+        self._options = options
         self._sides: tuple[Node, Node] = left._as_node(), right._as_node()
         for table in map(_table_of, self._sides):
             if table.window_of_rows is not None:
@@ -83,9 +85,11 @@ class RowJoinDecorator[K, **P, Written = Any]:
             ConfigError: a function that cannot be a step.
             TopologyError: types that do not fit or are not known.
         """
-        read, options = read_function(function, caller_locals(1)), self._options
+        read = read_function(function, caller_locals(1))
+        options = self._options
         name = checked_name(options.name or step_name(function), "table")
-        rules, serde = JoinRules(self._how), self._checked_result(name, read)
+        rules = JoinRules(self._how)
+        serde = self._checked_result(name, read)
         _check_keys(*self._sides)
         key_serde, key_of = _result_keys(
             rules, *(_table_of(side).state_key_serde for side in self._sides)

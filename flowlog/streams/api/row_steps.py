@@ -106,7 +106,8 @@ def regrouped(by: TableKeyNode, *, name: str) -> TableRowsNode:
     assert isinstance(table, StoreNode), table.name
     by.detach_if_unused()
     node = table_rows(table, name=name, key_of=by.key_of, key_serde=by.key_serde)
-    node.partitions, node.on_error = by.partitions, by.on_error
+    node.partitions = by.partitions
+    node.on_error = by.on_error
     return node
 
 
@@ -233,7 +234,8 @@ def join_rows(
     for side, rows in enumerate((left, right)):
         if isinstance(rows, RowKeyNode):
             assert not rows.children, f"{rows.name} serves only {name}"
-            rows.has_sql_nulls, rows.keeps_keyless = True, rules.shows_alone(side) and how != "semi"
+            rows.keeps_keyless = rules.shows_alone(side) and how != "semi"
+            rows.has_sql_nulls = True
         side_node = RowSideNode(
             name=name, key_serde=rows.key_serde, row_serde=rows.row_serde, side=side
         )

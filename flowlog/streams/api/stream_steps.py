@@ -216,7 +216,8 @@ def add_sink(parent: Node, topic: DeclaredTopic[Any, Any]) -> SinkNode:
         TopologyError: the topic's keys or values are of another type.
     """
     _check_value(parent, topic)
-    own, wanted = parent.key_serde, plain_of(topic.key_serde)
+    own = parent.key_serde
+    wanted = plain_of(topic.key_serde)
     # A windowed table's key serde knows more about the windows than `fl.Windowed[K]` does.
     is_windowed = (
         own is not None
@@ -246,7 +247,8 @@ def _check_value(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
     """
     if (serde := parent.given_serde) is None:
         return
-    given, wanted = serde.type, topic.value_serde.type
+    given = serde.type
+    wanted = topic.value_serde.type
     if fits(given, wanted) or dict in (class_of(given), class_of(wanted)):
         return
     problem = (

@@ -119,7 +119,8 @@ class _TableBase[K, V](StreamLike[K, V]):
             )
         read = read_function(function, caller_locals(2))
         check_returns(read, wants_result=True)
-        node.undo, node.undo_takes_context = function, read.takes_context
+        node.undo = function
+        node.undo_takes_context = read.takes_context
         self._app._changed()
 
 
@@ -147,7 +148,8 @@ class TableOfTopic[K, V]:
         from flowlog.streams.connection import calls
 
         calls.refuse_in_step("table.send()", "ctx.send() commits a record with the step's input")
-        topic, row = self._source_topic(), Tombstone if value is None else value
+        topic = self._source_topic()
+        row = Tombstone if value is None else value
         return await calls.send(self._app._connection(), topic, row, key, timestamp, headers)
 
     def _source_topic(self) -> DeclaredTopic[K, V]:
@@ -616,7 +618,8 @@ class GlobalTable[K, V](TableOfTopic[K, V]):
 
     def get(self, key: K) -> V | None:
         """The value, or None."""
-        key_serde, value_serde = self._node.key_serde, self._node.value_serde
+        key_serde = self._node.key_serde
+        value_serde = self._node.value_serde
         assert key_serde is not None
         assert value_serde is not None
         stored = self._rows().get(encoded := key_serde.encode(key))
@@ -630,7 +633,8 @@ class GlobalTable[K, V](TableOfTopic[K, V]):
 
     def items(self) -> Iterator[tuple[K, V]]:
         """All keys and values."""
-        key_serde, value_serde = self._node.key_serde, self._node.value_serde
+        key_serde = self._node.key_serde
+        value_serde = self._node.value_serde
         assert key_serde is not None
         assert value_serde is not None
         for key, value in list(self._rows().items()):

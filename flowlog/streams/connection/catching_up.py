@@ -93,7 +93,8 @@ class CatchUp:
 
         `skipped`: topics whose records it does not wait for.
         """
-        self._follows_loops, self._skipped = follows_loops, skipped
+        self._follows_loops = follows_loops
+        self._skipped = skipped
         self.cancelled = threading.Event()
         self.waits_for = "the cluster to respond"
         self._connection = connection
@@ -109,7 +110,8 @@ class CatchUp:
             if sources and isinstance(connector, DeclaredSource)
         ]
         self._queries = queries
-        self._timeout_s, self._closes_windows = timeout_s, closes_windows
+        self._timeout_s = timeout_s
+        self._closes_windows = closes_windows
         self._extra_s = 0.0
         self._view = admin_of(connection.cluster)
         self._committed: Offsets = {}
@@ -165,7 +167,8 @@ class CatchUp:
         for request in self._last_resyncs():
             self._until(partial(self._resync, request))
         writes = self._writes()
-        topics, passed = set(writes), Offsets()
+        topics = set(writes)
+        passed = Offsets()
         commands = {aggregate.commands for aggregate in self._topology.aggregate_topics()}
         rounds_left = inf if self._follows_loops else len(writes)
         loops = LoopWatch(
@@ -216,7 +219,8 @@ class CatchUp:
             return own_positions(stored_positions(self._view, declared))
 
         try:
-            last, moved_s = read_positions(), time.monotonic()
+            last = read_positions()
+            moved_s = time.monotonic()
         except ClientError as error:
             if error.code != NOT_ALLOWED:  # A client may have fewer rights than the workers.
                 raise
@@ -229,7 +233,8 @@ class CatchUp:
             if left:
                 self.cancelled.wait(10 * PAUSE_S)
                 if (positions := read_positions()) != last or not positions:
-                    last, moved_s = positions, time.monotonic()
+                    moved_s = time.monotonic()
+                    last = positions
                 left.intersection_update(source.unread(positions))
             if left and time.monotonic() > moved_s + source.delay_s + STANDSTILL_S:
                 log.warning(_NOT_READ, declared.name, min(left))
@@ -356,7 +361,8 @@ class CatchUp:
 
     def _history(self) -> str:
         """Name a history whose windows have yet to close. Sources that still run are not waited for."""
-        topology, view = self._topology, self._view
+        topology = self._topology
+        view = self._view
         if not history_topics(topology) or open_histories(view, topology):
             return ""
         left = unpassed_histories(topology, view.positions(topology.app))
@@ -414,7 +420,8 @@ class CatchUp:
             self._committed[Partition(commit.topic, commit.partition)] = offset
             if position.due:
                 owed = f"the results of {position.due[0].step}"
-            waits, end = position.transactions, ends[Partition(commit.topic, commit.partition)]
+            waits = position.transactions
+            end = ends[Partition(commit.topic, commit.partition)]
             if waits.incomplete or (waits.offset is not None and waits.offset < end):
                 owed = "the sources of the views, to complete their transactions"
         return _behind(self._committed, ends, gaps) or owed
@@ -495,7 +502,8 @@ class _Gaps:
         """Close the connections."""
         if self._cursor is not None:
             self._cursor.close()
-        self._cursor, self._read = None, {}
+        self._cursor = None
+        self._read = {}
 
     def _read_on(self, added: Offsets) -> None:
         if added and self._cursor is None:

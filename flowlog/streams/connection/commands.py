@@ -91,7 +91,8 @@ class Commands:
         self._state_serde = node.user_serde(connection.topology.app)
         self._lock = threading.Lock()
         self._following: Future[object] | None = None
-        self._token, self._numbers = uuid4().hex.encode(), count()
+        self._token = uuid4().hex.encode()
+        self._numbers = count()
         self._waiting: dict[bytes, Future[ReceivedRecord]] = {}
         self._versions: dict[bytes, tuple[int, int]] = {}
         """By key, its era and its version, which begins again after an erasure."""
@@ -174,7 +175,8 @@ class Commands:
         with self._lock:
             known = self._following
             if known is None or (known.done() and known.exception() is not None):
-                topics, follow = [self._model.topics.outcomes], self._connection.follow
+                topics = [self._model.topics.outcomes]
+                follow = self._connection.follow
                 known = self._following = in_background(
                     lambda: follow(topics, self._on_outcomes, self._on_error), "flowlog-outcomes"
                 )
@@ -255,7 +257,8 @@ class Commands:
 
     def _outcome_from_events(self, answer: ReceivedRecord) -> Outcome[Any]:
         verdict = records.decode_verdict(answer.value or b"")
-        key, queries = answer.key or b"", self._connection.queries
+        key = answer.key or b""
+        queries = self._connection.queries
         _, state = self._history.state_at(key, queries, version=verdict.version)
         return self._accepted(answer, verdict, state)
 
@@ -273,10 +276,8 @@ class Commands:
 
     def _token_of(self, answer: ReceivedRecord) -> str:
         """An outcome has the same partition number as its command."""
-        topic, offset = (
-            self._model.topics.commands,
-            dict(answer.headers).get(records.COMMAND_OFFSET),
-        )
+        topic = self._model.topics.commands
+        offset = dict(answer.headers).get(records.COMMAND_OFFSET)
         checksum = checksum_of(self._connection.known_topic_id(topic))
         return Write(topic, answer.partition, int(offset or -1), checksum, is_decided=True).token
 

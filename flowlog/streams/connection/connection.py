@@ -219,7 +219,8 @@ class Connection(ABC):
                 return
             reason = reason or not_connected_error(self.topology.app, "has closed its connection")
             self.closed.set_result(reason)
-            followers, self._followers = self._followers, set()
+            followers = self._followers
+            self._followers = set()
         for follower in followers:
             follower.stop(self.closed.result())
         self._release()

@@ -126,7 +126,8 @@ class KafkaCursor:
         first = self._consumer.poll(timeout_s)  # `consume` would wait for a full batch.
         if first is None:
             return Batch()
-        records, ends = [], {}
+        records = []
+        ends = {}
         for message in (first, *self._consumer.consume(BATCH_RECORDS, 0)):
             if (error := message.error()) is None:
                 records.append(record := ReceivedRecord.of(message))

@@ -80,7 +80,8 @@ class DirectWriter:
     def write(self, topic: str, record: OutgoingRecord) -> Future[Sent]:
         """See `Connection.send`."""
         future: Future[Sent] = new_future()
-        key, value = record.key, record.value
+        key = record.key
+        value = record.value
         at_ms = record.timestamp_ms or time.time_ns() // 1_000_000
         size_bytes = len(key or b"") + len(value or b"")
         more = record.partition, future, time.monotonic(), size_bytes
@@ -115,7 +116,8 @@ class DirectWriter:
                 has_new = self._hand_over()
 
     def _admit(self, topic: str, row: _Row) -> None:
-        self._room, self._room_bytes = self._room - 1, self._room_bytes - row.size_bytes
+        self._room -= 1
+        self._room_bytes -= row.size_bytes
         if row.size_bytes > self._record_bytes:
             text = f"cannot write to {topic!r}: the record exceeds message.max.bytes"
             self._finish(row, ClientError(text, code="RECORD_TOO_LARGE"))
@@ -158,7 +160,8 @@ class DirectWriter:
 
     def _hand_over(self) -> bool:
         """Pass the gathered rows to the producer, and return whether it has new batches."""
-        count, late_s = len(self._gathered), time.monotonic() - GATHER_S
+        count = len(self._gathered)
+        late_s = time.monotonic() - GATHER_S
         for part, rows in list(self._gathered.items()):
             if not self._producer.is_busy(part) or rows[0].queued_s < late_s:
                 del self._gathered[part]
@@ -173,7 +176,8 @@ class DirectWriter:
         return len(self._gathered) < count
 
     def _report(self, part: TopicPart, count: int, outcome: int | ClientError) -> None:
-        (topic, number), rows = part, self._batched[part]
+        topic, number = part
+        rows = self._batched[part]
         for index in range(count):
             if isinstance(outcome, ClientError):
                 self._finish(rows.popleft(), self._explained(outcome, topic))
@@ -188,7 +192,8 @@ class DirectWriter:
         return denial(name, f"write to {topic!r}", [Permission("Write", "topic", topic)]) or error
 
     def _finish(self, row: _Row, outcome: Sent | Exception) -> None:
-        self._room, self._room_bytes = self._room + 1, self._room_bytes + row.size_bytes
+        self._room += 1
+        self._room_bytes += row.size_bytes
         if isinstance(outcome, Exception):
             row.future.set_exception(outcome)
         else:

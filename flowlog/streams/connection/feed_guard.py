@@ -53,7 +53,9 @@ class FeedGuard:
     """
 
     def __init__(self, connection: Connection, service: LiveTables, table: StoreNode) -> None:
-        self._connection, self._service, self._table = connection, service, table
+        self._connection = connection
+        self._service = service
+        self._table = table
         self._types = row_types(table)
         self._tables: VersionTables | None = None
         self._definitions = self._definition_log(connection.topology.app)
@@ -132,7 +134,8 @@ class FeedGuard:
     def check_version(self) -> None:
         """Raises StateError soon after a switch, which leaves the changelog idle. It does not block."""
         assert self._tables is not None
-        before, live = self._tables.live, self._service.versions.last_known()
+        before = self._tables.live
+        live = self._service.versions.last_known()
         if live is not None and live != before:
             name, version = name_and_version(live.app)
             raise StateError(
@@ -144,7 +147,8 @@ class FeedGuard:
 
     def _check_other_version(self, tables: OtherVersionTables) -> None:
         """A changelog has the stored states, so their form must be the code's too."""
-        node, name = self._table, self._table.name
+        node = self._table
+        name = self._table.name
         graph = tables.listing_with(name, ReadOptions()).graph
         entries = [entry for entry in self._definitions.read().entries if entry.id]
         stores = entries[-1].stores if entries else {}
@@ -203,7 +207,8 @@ def _stored_form(node: StoreNode, store: StoreDefinition, graph: Mapping[str, An
     """
     steps = (step for part in graph["sub_topologies"] for step in part["steps"])
     kinds = {step["kind"].replace("count", "fold") for step in steps if step["store"] == node.name}
-    window, facts = window_in(graph, node.name), set(store.wiring)
+    window = window_in(graph, node.name)
+    facts = set(store.wiring)
     if node.panes is None and node.layout.log_form is None:
         window.pop("grace_ms", None)
         facts = {text for text in facts if not any(_is_fact(fact, text) for fact in _INPUT_FACTS)}

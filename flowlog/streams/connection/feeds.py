@@ -119,7 +119,8 @@ class Pipe:
     def _start(self) -> None:
         try:
             if self._source.is_made_by_worker and self._lacks_topic():
-                app, topic = self._connection.topology.app, self._source.topic
+                app = self._connection.topology.app
+                topic = self._source.topic
                 log.warning("%s: a feed waits for the first worker, which creates %s", app, topic)
                 in_background(self._start_with_topic, "flowlog-subscribe")
             else:

@@ -112,7 +112,8 @@ class Follower:
     def stop(self, reason: Exception | None = None) -> None:
         """End soon, and pass the reason to `on_error` if there is one. Does not block."""
         if not self._is_stopping:
-            self._reason, self._is_stopping = reason, True
+            self._reason = reason
+            self._is_stopping = True
 
     def join(self) -> None:
         """After `stop`, wait for the end."""

@@ -47,7 +47,8 @@ def forget(
     admin = connection.admin
     topology = connection.topology
     timeout_s = to_ms(within) / 1000
-    end_s, progress = time.monotonic() + timeout_s, list[str]()
+    end_s = time.monotonic() + timeout_s
+    progress = list[str]()
 
     def pause(duration_s: float) -> None:
         connection.check_open()

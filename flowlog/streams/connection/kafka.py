@@ -122,7 +122,8 @@ class KafkaConnection(Connection):
 
     def _watch(self) -> None:
         """Keep the identities fresh. One broker may not know a topic yet, so ask twice."""
-        cluster, missing = self.cluster.quick(), set[str]()
+        cluster = self.cluster.quick()
+        missing = set[str]()
         while not self._ended.wait(WATCH_S):
             names = set(self._identities)
             try:

@@ -112,7 +112,8 @@ class MemoryConnection(Connection):
             self._changed.notify_all()
 
     def _write(self, topic: str, record: OutgoingRecord) -> Sent:
-        ends, partition = self._driver._end_offsets(topic), record.partition
+        ends = self._driver._end_offsets(topic)
+        partition = record.partition
         if partition is None and record.key is not None:
             partition = partition_of(record.key, len(ends))
         elif partition is None:

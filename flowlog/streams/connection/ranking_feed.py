@@ -45,7 +45,8 @@ class RankingFeed[T](AsyncIterator[T], Iterator[T]):
         guard: FeedGuard | None = None,
     ) -> None:
         self._guard = guard
-        self._read, self._decode = read, decode
+        self._read = read
+        self._decode = decode
         self._timeout_s = inf if timeout is None else to_ms(timeout) / 1000
         self._closed = threading.Event()
         self._next_read_s = self._next_warning_s = -inf
@@ -107,5 +108,6 @@ class RankingFeed[T](AsyncIterator[T], Iterator[T]):
             self._next_read_s = time.monotonic() + READ_INTERVAL_S
 
     def _is_news(self, rows: list[Row]) -> bool:
-        before, self._last = self._last, [(row.at, row.value, row.is_closed) for row in rows]
+        before = self._last
+        self._last = [(row.at, row.value, row.is_closed) for row in rows]
         return self._last != before

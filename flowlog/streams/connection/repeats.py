@@ -27,7 +27,8 @@ class Repeats:
     """
 
     def __init__(self, topic: str, end_offsets: Callable[[Collection[Partition]], Offsets]) -> None:
-        self._topic, self._end_offsets = topic, end_offsets
+        self._topic = topic
+        self._end_offsets = end_offsets
         self._expected: dict[int, int] = {}
         self._after_gap: set[int] = set()
         """Partitions whose end has not been looked up since a gap."""

@@ -36,7 +36,8 @@ class Settling:
     def __init__(
         self, admin: Admin, topology: Topology, topics: Collection[str], passed: Offsets
     ) -> None:
-        self._admin, self._topology = admin, topology
+        self._admin = admin
+        self._topology = topology
         self._passed = {(part.topic, part.number): end for part, end in passed.items()}
         wait_ms = topology.time_rules.wait_ms
         wait_s = TIMING.wait_s if wait_ms is None else wait_ms / 1000
@@ -79,7 +80,8 @@ class Settling:
         """The partitions of the app's input that the time of this partition's task depends on."""
         topology = self._topology
         own = topology.sub_topology_of(part[0])
-        upstream, left = set(own.topics), list(own.topics)
+        upstream = set(own.topics)
+        left = list(own.topics)
         while left:
             read = {topic for writer in topology.writers_of(left.pop()) for topic in writer.topics}
             left += read - upstream

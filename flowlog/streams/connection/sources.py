@@ -188,7 +188,8 @@ class TableChanges:
         if self._is_mixed or any(self._read[part] < end for part, end in self._ends.items()):
             return None
         self._repeats.look_up_ends()
-        rows, self._rows = self._rows, None
+        rows = self._rows
+        self._rows = None
         return Chunk(list(rows.values()), self._read)
 
     def change(self, record: ReceivedRecord) -> Change:

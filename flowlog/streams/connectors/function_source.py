@@ -119,7 +119,8 @@ class _Feeder:
     async def _feed_async(self, generator: Any) -> None:
         import asyncio
 
-        task, loop = asyncio.current_task(), asyncio.get_running_loop()
+        task = asyncio.current_task()
+        loop = asyncio.get_running_loop()
         assert task is not None
         self._cancel = lambda: loop.call_soon_threadsafe(task.cancel)
         async with aclosing(generator) as items:

@@ -47,7 +47,9 @@ class Patience:
     """
 
     def __init__(self, clock: Clock, connector: DeclaredConnector, question: str) -> None:
-        self._clock, self._connector, self._question = clock, connector, question
+        self._clock = clock
+        self._connector = connector
+        self._question = question
         self._limit_s = PATIENCE_S + (connector.info.batch_s if connector.kind == "sink" else 0)
         self.note_progress()
 

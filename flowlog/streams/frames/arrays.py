@@ -131,7 +131,8 @@ class RecordCodec(ArrayCodec):
 
     def arrays(self, values: Sequence[Any]) -> list[Any]:
         """An array for each field. Raises ValueError, which names the field."""
-        classes, arrays = set(map(type, values)), []
+        classes = set(map(type, values))
+        arrays = []
         cls = self.record.cls
         are_dicts = issubclass(cls, dict) if cls else dict in classes
         for field, part in zip(self.record.fields, self.parts, strict=True):

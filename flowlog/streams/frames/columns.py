@@ -41,7 +41,8 @@ class _Declared:
     """The Arrow codec for a type annotation, with the conversion of its objects to and from it."""
 
     def __init__(self, annotation: Any) -> None:
-        self._annotation, self._type = annotation, describe(annotation)
+        self._annotation = annotation
+        self._type = describe(annotation)
         self.codec = array_codec(self._type, arrow_type(self._type, "frame"))
 
     def unpacked(self, values: Sequence[Any]) -> Sequence[Any]:
@@ -76,7 +77,8 @@ class ValueColumns:
 
     def __init__(self, serde: Serde[Any]) -> None:
         """Raises ConfigError if the type cannot be columns."""
-        self._serde, self._type = serde, serde.row_type or serde.type
+        self._serde = serde
+        self._type = serde.row_type or serde.type
         self._declared = _Declared(self._type)
         codec = self._declared.codec
         self.names = codec.type.names if isinstance(codec, RecordCodec) else ["value"]
@@ -91,7 +93,8 @@ class ValueColumns:
 
         A value of None is null in every column. Raises as `ArrayCodec.array`.
         """
-        codec, values = self._declared.codec, self._declared.unpacked(values)
+        codec = self._declared.codec
+        values = self._declared.unpacked(values)
         arrays = codec.arrays(values) if isinstance(codec, RecordCodec) else [codec.array(values)]
         return dict(zip(self.names, arrays, strict=True))
 
@@ -100,13 +103,16 @@ class ValueColumns:
 
         Also returns the fields that it had to build, such as datetimes.
         """
-        codec, arrays, built = self._declared.codec, {}, {}
+        codec = self._declared.codec
+        arrays = {}
+        built = {}
         columns = self._reader and self._reader.columns(encoded)
         if not columns or not isinstance(codec, RecordCodec):
             return None
         for name, part, column in zip(self.names, codec.parts, columns, strict=True):
             if isinstance(column, list):
-                arrays[name], built[name] = part.array(column), column
+                arrays[name] = part.array(column)
+                built[name] = column
             elif part.type in _STORED_TYPES:
                 buffers = list(map(pa.py_buffer, (column.validity, column.cells, column.data)))
                 kind = _STORED_TYPES[part.type]

@@ -32,7 +32,8 @@ class FlatClass:
 
     def __init__(self, kind: type, fields: Mapping[str, tuple[Any, bool]]) -> None:
         """`fields`: the test of each one's column, and whether it may be None."""
-        self._kind, self._fields = kind, fields
+        self._kind = kind
+        self._fields = fields
 
     def values(self, table: Any) -> list[Any] | None:
         """An object for each row.

@@ -46,13 +46,15 @@ class InputFrames:
     ) -> None:
         """`extras`: the record's columns that the step wants beside `_key` and `_timestamp`."""
         self._polars = import_module("polars") if library == "polars" else None
-        self._keys, self.values = KeyColumn(key), ValueColumns(value)
+        self._keys = KeyColumn(key)
+        self.values = ValueColumns(value)
         self._extras = extras
 
     def of_rows(self, rows: Sequence[Any]) -> Any:
         """Make a frame of `Record`s."""
         keys, values, times_ms, messages, _, headers = zip(*rows, strict=True)
-        arrays, times = self.values.arrays(values), self.times_ms(times_ms)
+        arrays = self.values.arrays(values)
+        times = self.times_ms(times_ms)
         return self.of_arrays(arrays, keys, times, messages, values, headers)
 
     def of_arrays(
@@ -131,7 +133,8 @@ class ResultFrames:
 
         `latest_ms`: the time of the rows that have none.
         """
-        names, nothing = table.column_names, [None] * table.num_rows
+        names = table.column_names
+        nothing = [None] * table.num_rows
         keys = self._keys.keys(table["_key"]) if "_key" in names else nothing
         headers = headers_of(table["_headers"]) if "_headers" in names else nothing
         times_ms = _times_ms(table, latest_ms).to_pylist()
@@ -140,7 +143,8 @@ class ResultFrames:
 
     def rows(self, table: Any, latest_ms: int) -> list[Any]:
         """Like `records`, but as `OutRow`s for a topic."""
-        names, nothing = table.column_names, [None] * table.num_rows
+        names = table.column_names
+        nothing = [None] * table.num_rows
         keys = self._keys.encoded(table["_key"]).to_pylist() if "_key" in names else nothing
         headers = headers_of(table["_headers"]) if "_headers" in names else nothing
         times_ms = _times_ms(table, latest_ms).to_pylist()

@@ -29,7 +29,8 @@ def selected_key_type(key_of: Callable[[Any], Any], values: Serde[Any] | None) -
     if annotated is not UNSET and not is_result_for_type_checkers(key_of):
         return annotated
     inferred = UNSET if values is None else key_type_of(key_of, values.type)
-    declared, earlier = _format(key_serde_for, annotated), _format(key_serde_for, inferred)
+    declared = _format(key_serde_for, annotated)
+    earlier = _format(key_serde_for, inferred)
     return annotated if declared is not None and earlier in (None, declared) else inferred
 
 
@@ -37,7 +38,8 @@ def mapped_serde(read: Function, values: Serde[Any] | None) -> Serde[Any] | None
     """For a `map` whose annotations `may_be_ignored`: the annotated serde, if that is to be used."""
     is_new = is_result_for_type_checkers(read.call)
     inferred = key_type_of(read.call, values.type) if values and is_new else UNSET
-    declared, earlier = _format(serde_for, read.result_type), _format(serde_for, inferred)
+    declared = _format(serde_for, read.result_type)
+    earlier = _format(serde_for, inferred)
     if declared is None or not (earlier in (None, declared) or {earlier, declared} <= _JSON_VALUES):
         return None
     return replace(serde_for(read.result_type), is_unchecked=True)

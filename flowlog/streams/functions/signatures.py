@@ -181,7 +181,8 @@ def _with_hints(
     form = _form_of(function, result)
     parameters = parameters_of(function, hints)
     if is_batch:
-        parameters, result = _of_one_record(function, parameters), _batch_item(function, result)
+        parameters = _of_one_record(function, parameters)
+        result = _batch_item(function, result)
     elif form is not Form.PLAIN and result is not UNSET:
         result = _item_type(result)
     may_be_none = result in (None, type(None), Any, object) or without_none(result) != result
@@ -294,7 +295,8 @@ def _returns_nothing(function: Callable[..., Any]) -> bool:
     code = getattr(function, "__code__", None)
     if not isinstance(code, types.CodeType):
         return False
-    ends, before = [], None
+    ends = []
+    before = None
     for instruction in dis.get_instructions(code):
         if instruction.opname == "RETURN_VALUE":
             is_none = before is not None and before.opname == "LOAD_CONST" and before.argval is None

@@ -112,13 +112,15 @@ class Combiner:
             or min(batch.times) < self.earliest_ms
         ):
             return None
-        window, all_indexes = self.window, range(len(batch))
+        window = self.window
+        all_indexes = range(len(batch))
         may_be_late = window is not None
         if isinstance(window, SessionWindow):
             # Records within one gap share a session, which the earliest begins and the block ends.
             if max(map(sub, batch.clocks, batch.times)) > window.grace_ms:
                 return None
-            window, may_be_late = TumblingWindow(window.gap_ms, window.grace_ms), False
+            window = TumblingWindow(window.gap_ms, window.grace_ms)
+            may_be_late = False
             groups, _ = batch.groups(window, all_indexes, batch.times)
             batch = batch.without(indexes[times.index(min(times))] for *_, indexes, times in groups)
         groups, rest = batch.groups(window, all_indexes, batch.times, *self.fold.columns(batch))

@@ -90,7 +90,8 @@ class ColumnBatch:
         grid = 0, 0, 0, 0
         if window is not None:
             assert isinstance(window, TumblingWindow | HoppingWindow), window
-            size_ms, every_ms = window.size_ms, window.every_ms
+            size_ms = window.size_ms
+            every_ms = window.every_ms
             grid = gcd(size_ms, every_ms), size_ms, every_ms, window.wait_ms
         groups, rest = codec.group_rows(self.keys, self.times, self.clocks, grid, columns)
         return list(groups), rest

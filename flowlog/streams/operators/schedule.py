@@ -39,7 +39,8 @@ class Schedule(Operator):
     ) -> None:
         """`end`: the store's keys from this one on are not the schedule's."""
         super().__init__(cache_entries)
-        self._store, self._end = store, end
+        self._store = store
+        self._end = end
         self.urgent: list[bytes] = []
         """The keys whose held updates are due at the next commit; see `RateLimit`."""
         self.writes = PendingWrites()

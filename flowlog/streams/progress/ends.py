@@ -40,7 +40,8 @@ class EndOffsets:
 
         It had no more records at `confirmed_s`.
         """
-        offsets, confirmed = self._offsets, self._confirmed_s
+        offsets = self._offsets
+        confirmed = self._confirmed_s
         if not offsets or end_offset > offsets[-1]:
             if len(offsets) >= ENDS_MAX:
                 for column in offsets, self._seen_s, confirmed:

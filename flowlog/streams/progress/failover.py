@@ -50,7 +50,8 @@ class Failover:
     def __init__(self, first: LeaderView, wait_s: float, writable_s: float = -inf) -> None:
         """`wait_s`: for how long after a failure the producers are waited for."""
         self._wait_s = wait_s
-        self._epoch, self._end_offset = first.epoch, first.end_offset
+        self._epoch = first.epoch
+        self._end_offset = first.end_offset
         self._confirmed_s = first.confirmed_s
         self.writable_s = writable_s
         """When the producers can be back after the leader's last outage."""
@@ -120,7 +121,8 @@ class Failover:
             has_failed |= was_busy and not self.has_failed
         if has_failed:
             self.begin_wait(now_s)
-        self._epoch, self._end_offset = max(self._epoch, view.epoch), view.end_offset
+        self._epoch = max(self._epoch, view.epoch)
+        self._end_offset = view.end_offset
         self._confirmed_s = max(self._confirmed_s, view.confirmed_s)
         return has_failed
 

@@ -47,7 +47,10 @@ class Hindrances:
     def __init__(
         self, plan: Plan, buffers: Inputs, upstream: Upstream, time: StreamTime | None
     ) -> None:
-        self._plan, self._buffers, self._upstream, self._time = plan, buffers, upstream, time
+        self._plan = plan
+        self._buffers = buffers
+        self._upstream = upstream
+        self._time = time
         self._inputs = buffers.progress
         self.time_lag: TimeLag | None = None
         """As of the last check, if a step depends on time."""
@@ -71,7 +74,8 @@ class Hindrances:
 
     def _waits(self) -> Iterator[Wait | None]:
         """Yield all that the task may be waiting for, with causes before their effects."""
-        inputs, partition = self._inputs.items(), self._plan.task.partition
+        inputs = self._inputs.items()
+        partition = self._plan.task.partition
         yield from (
             Wait(Reason.LEADER, topic, partition)
             for topic, progress in inputs
@@ -129,7 +133,8 @@ class Hindrances:
 
     def check(self, now_s: float) -> Iterator[Alert]:
         """Yield the warnings about long waits. It is called periodically."""
-        task, patience_s = self._plan.task, self._plan.timing.patience_s
+        task = self._plan.task
+        patience_s = self._plan.timing.patience_s
         for topic in self._hiding():
             if (behind_s := self._inputs[topic].behind_s(now_s)) > patience_s:
                 yield Alert(_LONG_TRANSACTION, (behind_s, self._transaction(topic)))
@@ -147,12 +152,15 @@ class Hindrances:
 
     def _check_time(self, time: StreamTime, now_s: float) -> Iterator[Alert]:
         """Warn if one input keeps stream time from advancing; again each time the lag doubles."""
-        wait, lag_ms, before = self._wait_of_time(), time.latest_ms - time.now_ms, self.time_lag
+        wait = self._wait_of_time()
+        lag_ms = time.latest_ms - time.now_ms
+        before = self.time_lag
         since_s = before.since_s if before and before.wait == wait else now_s
         behind_ms = lag_ms if time.now_ms >= 0 else None
         self.time_lag = None if wait is None else TimeLag(wait, since_s, behind_ms)
         if time.now_ms != self._stalled_at_ms or wait is None:
-            self._stalled_at_ms, self._stalled_since_s = time.now_ms, now_s
+            self._stalled_at_ms = time.now_ms
+            self._stalled_since_s = now_s
         timing = self._plan.timing
         is_long = now_s - self._stalled_since_s >= timing.wait_s + timing.patience_s
         if wait and is_long and lag_ms > 2 * self._warned_lag_ms:
@@ -170,7 +178,8 @@ class Hindrances:
         """
         if self._time is None or self._time.now_ms <= time_ms:
             return
-        ends, name = self._inputs[topic].ends, f"{topic}-{self._plan.task.partition}"
+        ends = self._inputs[topic].ends
+        name = f"{topic}-{self._plan.task.partition}"
         since_s = self._inputs[topic].producers.heard_s(ends) if ends else -inf
         self._ending[topic] = Silence((name,), now_s - since_s, self._time.now_ms)
 

@@ -41,7 +41,8 @@ class Idleness:
     def note_input(self, now_s: float, topic: str = "") -> None:
         """Begin the idle time anew, because the task starts or has had input from this topic."""
         if topic not in self._plan.lookups:
-            self._since_s, self._since_ms = now_s, self.clock_ms(now_s)
+            self._since_ms = self.clock_ms(now_s)
+            self._since_s = now_s
 
     @property
     def has_idle_close(self) -> bool:
@@ -50,7 +51,8 @@ class Idleness:
 
     def due_tables(self, processed_s: float, alerts: list[Alert]) -> list[str]:
         """The tables to be closed; the task has processed all input from before `processed_s`."""
-        plan, idle_ms = self._plan, self.clock_ms(processed_s) - self._since_ms
+        plan = self._plan
+        idle_ms = self.clock_ms(processed_s) - self._since_ms
         if self.given_idle_ms is not None:
             idle_ms = self.given_idle_ms
         tables = [name for name, wait_ms in plan.waits_ms.items() if idle_ms >= wait_ms]

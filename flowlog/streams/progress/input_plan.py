@@ -28,7 +28,8 @@ class InputPlan:
 
     def open(self, stream_time: TimeOf, *, loads: bool) -> InputTopic:
         """The buffer of an input that is not sorted. `loads`: it is read to its end before the others."""
-        name, time_of = self.topic, self._time_of()
+        name = self.topic
+        time_of = self._time_of()
         if self.kind in ("commands", "events"):  # An aggregate's topics do not move time.
             is_own = self.kind == "events"
             return InputTopic(name, stream_time, is_table=is_own, is_loading=is_own)
@@ -43,7 +44,9 @@ class InputPlan:
 
         A stream's record that has no time goes first, so that it holds up none of those after it.
         """
-        decode, timestamp_of, is_table = self.decode, self.timestamp_of, self.is_table
+        decode = self.decode
+        timestamp_of = self.timestamp_of
+        is_table = self.is_table
         if timestamp_of is None:
             return _timestamp
 

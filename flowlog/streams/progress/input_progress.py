@@ -137,7 +137,9 @@ class InputProgress:
 
     def end_input(self) -> None:
         """Let the partition be silent once it is read to its end, as no producer is left."""
-        self.wait_s, self.has_producers, self.awaits_producers = 0.0, False, False
+        self.wait_s = 0.0
+        self.has_producers = False
+        self.awaits_producers = False
         self.producers.own_steps_s = inf
         self.producers.writable_s = -inf
 
@@ -171,7 +173,8 @@ class InputProgress:
 
     def note_arrival(self, next_offset: int, now_s: float) -> None:
         """Note that the messages below this offset are about to be buffered."""
-        self.received_offset, self.was_silent = next_offset, False
+        self.received_offset = next_offset
+        self.was_silent = False
         self._forget_aborts()
         if self.given_silence:
             self.given_silence = False
@@ -207,7 +210,9 @@ class InputProgress:
         `limit`: records from this offset on do not count, for as long as it stays the same.
         """
         if limit != self._limit:
-            self._limit, self.ends, self.was_silent = limit, EndOffsets(), False
+            self.ends = EndOffsets()
+            self._limit = limit
+            self.was_silent = False
             self.ends.note(self.received_offset, now_s)
             self._forget_aborts()
         if limit is not None:
@@ -231,13 +236,15 @@ class InputProgress:
                 self.producers.quiet_s = self.ends.written_s(self.end_offset - 1)
 
     def _forget_aborts(self) -> None:
-        self._has_aborts, self.producers.quiet_s = False, None
+        self._has_aborts = False
+        self.producers.quiet_s = None
 
     # What the buffer says
 
     def note_buffered(self, count: int) -> None:
         """Note that messages were added to the buffer, which now has `count`."""
-        self.buffered_count, self.is_at_end = count, False
+        self.buffered_count = count
+        self.is_at_end = False
 
 
 class AllInputs(dict[str, InputProgress]):

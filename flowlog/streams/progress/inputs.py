@@ -117,9 +117,12 @@ class InputTopic:
 
     def clear(self) -> None:
         """Drop all buffered messages."""
-        self._messages, self._times, self._at = [], [], 0
+        self._messages = []
+        self._times = []
+        self._at = 0
         self.progress.clear()
-        self.sizes, self.scale = Sizes(), 1.0
+        self.sizes = Sizes()
+        self.scale = 1.0
 
     def weigh(self, messages: Sequence[Any]) -> None:
         """Count the bytes of the messages that were just added."""
@@ -145,7 +148,9 @@ class InputTopic:
     @property
     def head_ms(self) -> int:
         """The time of the next message. One that is too far ahead does not hold up those after it."""
-        index, times, limit = self._at, self._times, self.time_limit
+        index = self._at
+        times = self._times
+        limit = self.time_limit
         head_ms = times[index] if index < len(times) else self._next_times(1)[0]
         if limit is None or head_ms <= limit.limit_ms or not limit.is_beyond(head_ms):
             return head_ms
@@ -161,7 +166,8 @@ class InputTopic:
     @property
     def last_ms(self) -> int:
         """The time of the message that was taken last."""
-        index, times = self._at - 1, self._times
+        index = self._at - 1
+        times = self._times
         return times[index] if 0 <= index < len(times) else self.time_of(self._messages[index])
 
     @property
@@ -346,7 +352,8 @@ class Inputs:
             if not (allowed_count := limit if allowed is None else allowed(topic.name, limit)):
                 return None
             if messages := self._take_in_turn(topic, waiting[:index], allowed_count):
-                self.awaited, self.has_moved = None, True
+                self.awaited = None
+                self.has_moved = True
                 return topic.name, messages
         return None
 
@@ -372,7 +379,8 @@ class Inputs:
             if end_ms <= -EVERYTHING + 1 or (end_ms < EVERYTHING and topic.head_ms >= end_ms):
                 self.awaited = self.awaited or awaited
                 continue
-            self.written_s, limit = written_s, min(limit, topic.count_written_by(written_s))
+            limit = min(limit, topic.count_written_by(written_s))
+            self.written_s = written_s
             if end_ms >= EVERYTHING:
                 return topic.take(limit)
             messages = topic.take_until(end_ms, limit)
@@ -391,7 +399,8 @@ class Inputs:
         earlier goes first.
         """
         end_ms = first.own_end_ms(written_s)
-        awaited, is_before = first, 0
+        awaited = first
+        is_before = 0
         for topic in self.topics:
             if topic is first:
                 is_before = 1
@@ -400,7 +409,8 @@ class Inputs:
                 if topic.is_sorted or (not topic if first.is_table else topic.may_get_earlier):
                     own_ms = min(own_ms, topic.until_ms(written_s))
                 if own_ms + is_before < end_ms:
-                    end_ms, awaited = own_ms + is_before, topic
+                    end_ms = own_ms + is_before
+                    awaited = topic
         return end_ms, awaited
 
     def end_empty_loads(self) -> bool:

@@ -72,7 +72,8 @@ def _is_near(report: Report, first: Report) -> bool:
 
 def _row(topic: str, state: int, group: Sequence[Report]) -> Any:
     slowest = group[0]
-    writers, latest_ms = 0, slowest.time_ms
+    writers = 0
+    latest_ms = slowest.time_ms
     for report in group:
         writers |= 1 << report.number
         latest_ms = max(latest_ms, report.time_ms)

@@ -87,8 +87,11 @@ class MarkWriter:
         """
         self.understated: set[str] = set()
         """The topics whose last mark was a joint one that said less than the task could."""
-        self._plan, self._upstream, self._time = plan, upstream, time
-        self._output, self._time_of_topic = output, time_of_topic
+        self._plan = plan
+        self._upstream = upstream
+        self._time = time
+        self._output = output
+        self._time_of_topic = time_of_topic
         self._inputs = {
             topic: progress for topic, progress in inputs.items() if topic not in plan.reads
         }
@@ -100,7 +103,8 @@ class MarkWriter:
         """The times that it reports to feedback topics, without their `loop_inputs`."""
         self._marked: dict[str, tuple[int, int, int]] = {}
         for written in plan.writes:
-            topic, sent_ms = written.name, saved.sent.get(written.name, -1)
+            topic = written.name
+            sent_ms = saved.sent.get(written.name, -1)
             self.sent[topic] = SentTime(sent_ms, written.grace_ms)
             if written.is_signed:
                 output.sign(topic, signature(written.number))
@@ -190,7 +194,8 @@ class MarkWriter:
         self, written: WrittenTopic, stream_time_ms: int, is_holding: Callable[[Any], bool]
     ) -> tuple[int, int, int]:
         """The time, the state and the timestamp of the next mark for a topic."""
-        topic, sent = written.name, self.sent[written.name]
+        topic = written.name
+        sent = self.sent[written.name]
         if loop := self._loops.get(topic):
             sent.time_ms = loop.now_ms
         if self.owes_results:

@@ -118,20 +118,27 @@ class MergedInput(InputTopic):
     # Messages
 
     def _append(self, messages: Sequence[Any]) -> None:
-        rows, old_count = self._rows, len(self)
-        last, done, first_offset = self._last, self._done, messages[0].offset()
+        rows = self._rows
+        old_count = len(self)
+        last = self._last
+        done = self._done
+        first_offset = messages[0].offset()
         is_native = codec and type(messages[0]) is codec.Message and not self.adjusts_times
         is_unsigned = is_native and not any(map(is_signed, messages))  # It has a sole writer.
         if not self._rows or self._rows[0][0] > self._carried_ms:
             self._carried.clear()
-        index, carried, adjusts_times = 0, self._carried, self.adjusts_times
+        index = 0
+        carried = self._carried
+        adjusts_times = self.adjusts_times
         while index < len(messages):
             message = messages[index]
-            offset, index = message.offset(), index + 1
+            offset = message.offset()
+            index += 1
             if message.key() is None:
                 rows.add(self._note_mark(message), offset, _MARK, message)
                 continue
-            writer, time_ms = take_signature(message), message.timestamp()[1]
+            writer = take_signature(message)
+            time_ms = message.timestamp()[1]
             if offset < done.get(writer, 0):
                 continue
             if adjusts_times:
@@ -208,7 +215,8 @@ class MergedInput(InputTopic):
         return self._taken_ms
 
     def written_times(self) -> Sequence[float]:
-        last_s, head_s = self._arrivals[-1][0], self._arrivals[0][0]
+        last_s = self._arrivals[-1][0]
+        head_s = self._arrivals[0][0]
         return (last_s,) if head_s == last_s else (last_s, head_s)
 
     def count_written_by(self, time_s: float) -> int:

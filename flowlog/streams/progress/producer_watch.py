@@ -76,7 +76,8 @@ class ProducerWatch:
 
         Unless they have moved time or belong to a history, it decodes them until it finds one that is not late.
         """
-        messages, self._batch = self._batch, ()
+        messages = self._batch
+        self._batch = ()
         if has_moved_time or is_history:
             self._stuck = None
         elif (useful := self._last_useful(messages, partition_ms)) is not None:

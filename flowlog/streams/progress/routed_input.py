@@ -46,9 +46,11 @@ class RoutedMessage:
     __slots__ = ("_copy", "_head", "_topic", "is_ahead", "router_ms")
 
     def __init__(self, topic: str, copy: Any) -> None:
-        self._topic, self._copy = topic, copy
+        self._topic = topic
+        self._copy = copy
         self._head: tuple[int, ...] = _HEAD.unpack_from(copy.value())
-        self.router_ms, self.is_ahead = self._head[3], self._head[6]
+        self.router_ms = self._head[3]
+        self.is_ahead = self._head[6]
 
     @property
     def routed_copy(self) -> Any:
@@ -101,13 +103,15 @@ class RoutedInput(MergedInput):
     ) -> None:
         """The options are those of `MergedInput`."""
         super().__init__(name, writers, commits, **options)
-        self._input, self._checks_order = input_topic, checks_order
+        self._input = input_topic
+        self._checks_order = checks_order
         self._recent: dict[bytes, bytes] = {}
         """By key, the head of its last record. `_older` is the generation before."""
         self._older: dict[bytes, bytes] = {}
         self.input_offsets = dict(input_offsets)
         """By partition of the input, the offset after the last record that the task has taken."""
-        self.progress.is_loading, self.progress.loads_to_end = is_loading, False
+        self.progress.is_loading = is_loading
+        self.progress.loads_to_end = False
 
     def _sent_until_ms(self, written_s: float) -> int:
         """One ms less than usual: a lower partition may still send the time of its last mark."""
@@ -128,22 +132,28 @@ class RoutedInput(MergedInput):
 
     def clear(self) -> None:
         super().clear()
-        self._recent, self._older = {}, {}
+        self._recent = {}
+        self._older = {}
 
     def _check_order(self, count: int) -> None:
         """Raises StateError if a key's record was overtaken by a newer one from a higher partition."""
         if len(self._recent) > RECENT_KEYS:
-            self._recent, self._older = {}, self._recent
-        recent, older, size = self._recent, self._older, _HEAD.size
+            self._older = self._recent
+            self._recent = {}
+        recent = self._recent
+        older = self._older
+        size = _HEAD.size
         for row in map(self._rows.__getitem__, range(count)) if self._checks_order else ():
             if key := row[3].key():
-                head, last = row[3].value()[:size], recent.get(key) or older.get(key)
+                head = row[3].value()[:size]
+                last = recent.get(key) or older.get(key)
                 if last and head < last:  # A head begins with the partition and the offset.
                     self._refuse_overtaken(_HEAD.unpack(head), _HEAD.unpack(last))
                 recent[key] = head
 
     def _refuse_overtaken(self, head: tuple[int, ...], last: tuple[int, ...]) -> None:
-        (partition, offset, sent_ms), (last_partition, last_offset, last_ms) = head[:3], last[:3]
+        partition, offset, sent_ms = head[:3]
+        last_partition, last_offset, last_ms = last[:3]
         if partition < last_partition and sent_ms < last_ms:
             raise StateError(
                 f"{self._input}-{partition}@{offset} would be processed after a newer record of its"

@@ -79,5 +79,6 @@ def _sample(count: int, seed: int) -> Iterator[tuple[int, int]]:
     """
     stride = max(1, min(STRIDE_MAX, count // SAMPLE_MIN))
     for start in range(0, count, stride):
-        length, mixed = min(stride, count - start), (seed + start) * 2_654_435_761 % 2**32
+        length = min(stride, count - start)
+        mixed = (seed + start) * 2_654_435_761 % 2**32
         yield start + (mixed * mixed >> 24) % length, length

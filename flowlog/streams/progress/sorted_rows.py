@@ -50,7 +50,8 @@ class SortedRows:
         if new:
             overlap = slice(bisect_left(rows, new[0]), bisect_left(rows, new[-1]))
             rows[overlap] = sorted(rows[overlap] + new)
-        self._begin, self._sorted_end = 0, len(rows)
+        self._sorted_end = len(rows)
+        self._begin = 0
 
     def count_before(self, time_ms: float, offset: int = -1) -> int:
         """How many of the sorted rows are earlier."""

@@ -60,7 +60,9 @@ class InputClock:
     __slots__ = ("cap_ms", "progress", "time_ms", "topic")
 
     def __init__(self, topic: InputTopic, time_ms: int) -> None:
-        self.topic, self.progress, self.time_ms = topic, topic.progress, time_ms
+        self.topic = topic
+        self.progress = topic.progress
+        self.time_ms = time_ms
         self.cap_ms = -1
         """How far the next batch may move stream time."""
 
@@ -98,8 +100,10 @@ class StreamTime:
         self.now_ms = now_ms
         self.is_hurried = False
         """Whether it passes silent partitions without the allowances for a load that begins."""
-        self._writers, self._clocks = writers, clocks
-        self._processed_at, self._timing = processed_at, timing
+        self._writers = writers
+        self._clocks = clocks
+        self._processed_at = processed_at
+        self._timing = timing
         self._passable_at = passable_at
         self._backdated = {
             topic: backdating for topic, backdating in backdated.items() if topic in writers
@@ -213,7 +217,8 @@ class StreamTime:
         return max(written_s + min(timing.wake_s, timing.wait_s), self._resumed_s + timing.wait_s)
 
     def _note_latest(self, written_s: float) -> None:
-        history, latest_ms = self._history, self.latest_ms
+        history = self._history
+        latest_ms = self.latest_ms
         if history and latest_ms <= history[-1].latest_ms:
             return
         if history and written_s <= history[-1].written_s:

@@ -82,7 +82,9 @@ class TaskProgress:
         next_offsets: dict[str, int],
     ) -> None:
         """`next_offsets`: the task's own, by topic. They are moved past trailing markers."""
-        self._plan, self._buffers, self._steps = plan, buffers, steps
+        self._plan = plan
+        self._buffers = buffers
+        self._steps = steps
         self._next_offsets = next_offsets
         self.inputs = buffers.progress
         self.upstream = upstream
@@ -90,10 +92,8 @@ class TaskProgress:
             topic: progress for topic, progress in self.inputs.items() if topic not in plan.reads
         }
         for topic, progress in self._external.items():
-            progress.wait_s, progress.was_silent = (
-                plan.timing.wait_s,
-                saved.is_idle or topic in saved.silent,
-            )
+            progress.wait_s = plan.timing.wait_s
+            progress.was_silent = saved.is_idle or topic in saved.silent
         self._clocks = {
             topic: InputClock(buffers[topic], saved.clocks.get(topic, saved.stream_time_ms))
             for topic in plan.streams
@@ -366,7 +366,8 @@ class TaskProgress:
             self.needs_commit |= self.marks.are_loops_outdated
         self.needs_commit |= self._buffers.end_empty_loads()
         if self._has_loop:
-            was_expecting, self._was_expecting = self._was_expecting, self.expects_loop_records
+            was_expecting = self._was_expecting
+            self._was_expecting = self.expects_loop_records
             self.needs_commit |= was_expecting and not self._was_expecting
 
     def note_silence(self) -> None:
@@ -434,7 +435,8 @@ class TaskProgress:
         elif self.stopped != drain_request and all(
             progress.is_idle for progress in self._external.values()
         ):
-            self.stopped, self.needs_commit = drain_request, True
+            self.stopped = drain_request
+            self.needs_commit = True
 
     def finish(self, drain_request: int, now_s: float) -> None:
         """In a drain, have the next commit report once nothing is left to do.
@@ -444,7 +446,9 @@ class TaskProgress:
         if not self.inputs.is_idle or (self.time is not None and self.time.is_settling):
             return
         if self.finished != drain_request:
-            self.finished, self._finished_s, self.needs_commit = drain_request, now_s, True
+            self.finished = drain_request
+            self._finished_s = now_s
+            self.needs_commit = True
         elif now_s - self._finished_s >= self._plan.timing.repeat_s:
             self._finished_s = now_s
             self.needs_commit |= self.marks.repeat()
@@ -454,7 +458,8 @@ class TaskProgress:
 
         Rows that can cause more such records are left out, or a rebuild might never finish.
         """
-        plan, new = self._plan, self.inputs[topic].only_new(messages)
+        plan = self._plan
+        new = self.inputs[topic].only_new(messages)
         if (
             topic not in plan.reads
             or topic in plan.tables
@@ -468,11 +473,13 @@ class TaskProgress:
 
         Repeated marks and the topics of loops need none, or a rebuild might never finish.
         """
-        plan, new = self._plan, self.inputs[topic].only_new(messages)
+        plan = self._plan
+        new = self.inputs[topic].only_new(messages)
         if topic not in plan.reads or topic in plan.tables or plan.reads[topic].is_in_loop:
             return ()
         times = [mark_in(message).latest_ms for message in new if message.key() is None]
-        before_ms, self._marked_ms = self._marked_ms, max([self._marked_ms, *times])
+        before_ms = self._marked_ms
+        self._marked_ms = max([self._marked_ms, *times])
         moves_time = len(times) < len(new) or self._marked_ms > before_ms
         # The records of these streams may need newer rows of the task's tables.
         direct = set(self._external)
@@ -482,7 +489,8 @@ class TaskProgress:
 
     def time_functions(self, topic: str) -> dict[str, Any]:
         """How the generated code for a topic moves stream time."""
-        time, moved = self.time, partial(self._apply_mark, topic)
+        time = self.time
+        moved = partial(self._apply_mark, topic)
         if time is None:
             return {
                 "leads": True,
@@ -519,7 +527,8 @@ class TaskProgress:
             self.time.begin_batch(topic, written_s)
 
     def _note_taken(self, written_s: float) -> None:
-        self.taken_s, self._was_expecting = written_s, self._has_loop
+        self.taken_s = written_s
+        self._was_expecting = self._has_loop
         for commits in self._written:
             commits.taken_s = max(commits.taken_s, written_s)
 
@@ -556,7 +565,8 @@ class TaskProgress:
 
     def _move_to(self, time_ms: int) -> None:
         if time_ms > self._steps.stream_time_ms:
-            self._steps.stream_time_ms, self.needs_commit = time_ms, True
+            self._steps.stream_time_ms = time_ms
+            self.needs_commit = True
 
     def advance_to(self, time_ms: int) -> None:
         """Move stream time without a record, unless it is there already."""
@@ -580,7 +590,8 @@ class TaskProgress:
     def _skip_markers(self, topic: str) -> None:
         """Count the markers at the end of a topic as consumed, or the task would appear to lag."""
         if (offset := self.processed_offset(topic)) > self._next_offsets.get(topic, 0):
-            self._next_offsets[topic], self.needs_commit = offset, True
+            self._next_offsets[topic] = offset
+            self.needs_commit = True
 
     def begin_commit(self, now_s: float) -> None:
         """Prepare a commit, before the task's steps are flushed."""
@@ -608,7 +619,8 @@ class TaskProgress:
 
     def position_fields(self) -> dict[str, Any]:
         """What a commit keeps; see `Saved`."""
-        time, now_ms = self.time, self._steps.stream_time_ms
+        time = self.time
+        now_ms = self._steps.stream_time_ms
         is_idle, silent = self._reported if self.defers_marks else self._silence()
         join_hold = None
         if self._join_time is not None:
@@ -642,7 +654,9 @@ class TaskProgress:
 
     def written(self, saved: Saved, now_s: float) -> None:
         """Note that the commit is durable."""
-        self.needs_commit, self.committed_s, self._first_taken = False, now_s, None
+        self.needs_commit = False
+        self.committed_s = now_s
+        self._first_taken = None
         self._reported = saved.is_idle, tuple(saved.silent)
         self._set_join_time(saved)
         for topic, progress in self.inputs.items():

@@ -129,7 +129,9 @@ class WriterCommits:
         """What a reader may lack of the results of the input that was written before a moment."""
         key = received_s, written_s
         if key not in self._in_flight:
-            writers, unknown, next_ms = 0, 0, EVERYTHING
+            writers = 0
+            unknown = 0
+            next_ms = EVERYTHING
             for number in self._commits:
                 commit = self._received(number, received_s)
                 if commit.complete_s < written_s:

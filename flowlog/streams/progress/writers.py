@@ -101,7 +101,8 @@ class Writers:
         """A bit for each writer whose own time is not waited for."""
         self.passed_ms = passed_ms
         """The least of their own times."""
-        self.has_holding, self.has_busy = has_holding, has_busy
+        self.has_holding = has_holding
+        self.has_busy = has_busy
         self.has_input = has_busy or has_filtering
         """Whether the input of some writer is not silent."""
 
@@ -133,7 +134,8 @@ class Writers:
         if members >> self.count:  # The writers' topics have grown since this worker started.
             self.rows.append(Writer((1 << members.bit_length()) - (1 << self.count)))
             self.count = members.bit_length()
-        selected, split_off = [], []
+        selected = []
+        split_off = []
         for row in self.rows:
             if common := row.members & members:
                 if common != row.members:
@@ -148,7 +150,9 @@ class Writers:
 
         A sorted topic's marks come by time, so a writer's next mark may have overtaken a joint one.
         """
-        mark, offset, processed_ms = mark_in(message), message.offset(), message.timestamp()[1]
+        mark = mark_in(message)
+        offset = message.offset()
+        processed_ms = message.timestamp()[1]
         self.latest_ms = max(self.latest_ms, mark.latest_ms)
         shared_row: Writer | None = None
         for row in self._split(mark.writers):
@@ -159,8 +163,11 @@ class Writers:
                     shared_row.members |= row.members
                     self.rows.remove(row)
                     continue
-                shared_row, row.time_ms = row, mark.time_ms
-            row.state, row.processed_ms, row.noted_offset = mark.state, processed_ms, offset
+                shared_row = row
+                row.time_ms = mark.time_ms
+            row.state = mark.state
+            row.processed_ms = processed_ms
+            row.noted_offset = offset
             row.marked_ms = mark.time_ms
         self._sum_up()
         return mark

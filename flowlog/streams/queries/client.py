@@ -30,7 +30,8 @@ class QueryClient:
     def __init__(self, cluster: Cluster, topology: Topology) -> None:
         """The app's topics must already exist."""
         self.access = cluster.settings.http
-        self._cluster, self._code = cluster, topology
+        self._cluster = cluster
+        self._code = topology
         self._counts: dict[int, Mapping[int, int]] = {}
         """By the number of the app's placement, how many tasks each sub-topology has."""
 
@@ -80,7 +81,8 @@ class QueryClient:
 
     def _fetch_counts(self) -> Mapping[str, int]:
         """By input, the partition count of the state behind it."""
-        listed, counts = self._cluster.metadata().topics, {}
+        listed = self._cluster.metadata().topics
+        counts = {}
         for topic in self.topology.source_topics():
             route = routed_topic(self.topology.app, topic)
             counts[topic] = len(self._cluster.partitions_of(route if route in listed else topic))

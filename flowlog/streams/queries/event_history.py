@@ -88,8 +88,11 @@ class EventHistory:
         """`known_version`: the version that a key's history must reach. `check` may end a read."""
         secrets_topic = node.events.secrets_topic
         self.secrets = EventSecrets(admin, secrets_topic) if secrets_topic else None
-        self._node, self._model, self._admin = node, node.model, admin
-        self._partition_count, self._known_version = partition_count, known_version
+        self._node = node
+        self._model = node.model
+        self._admin = admin
+        self._partition_count = partition_count
+        self._known_version = known_version
         self._check = check
         self._refused_s = -inf
 
@@ -125,13 +128,15 @@ class EventHistory:
             if at_ms is not None:
                 raise ConfigError("at= and version= exclude each other")
             _check_count("version", version, "0 for the first state, or more")
-        state, reached = self._model.init(), 0
+        state = self._model.init()
+        reached = 0
         with closing(self.entries(key, queries, limit=version)) as entries:
             for entry in entries:
                 if at_ms is not None and entry.timestamp > at_ms:
                     break
                 ctx = HandlerCtx(self._node.state_key_serde, key, entry.timestamp, entry.metadata)
-                state, reached = self._model.apply(state, entry.event, ctx), entry.version
+                state = self._model.apply(state, entry.event, ctx)
+                reached = entry.version
         if version is not None and reached < version:
             raise ConfigError(
                 f"{self._model.name} has version {reached} of {self._shown(key)}, not {version}"
@@ -154,9 +159,11 @@ class EventHistory:
         is_erased = partial(self._is_erased, key)
         search = EventSearch(key, self._admin, picker, ask, is_erased)
         while True:
-            after, has_events = version, False
+            after = version
+            has_events = False
             for message in _messages(search, home, count, after):
-                headers, has_events = dict(message.headers() or ()), True
+                headers = dict(message.headers() or ())
+                has_events = True
                 if version > after or version_in(headers) > after:
                     version += 1
                     yield self._entry(message, headers, version)
@@ -188,7 +195,8 @@ class EventHistory:
         except FlowlogError as error:
             level = logging.DEBUG
             if isinstance(error, AccessError):
-                level, self._refused_s = logging.WARNING, time.monotonic()
+                level = logging.WARNING
+                self._refused_s = time.monotonic()
             text = "the history of %s reads a whole partition: %s"
             log.log(level, text, self._model.name, error, extra=RARELY)
             return None
@@ -199,7 +207,8 @@ class EventHistory:
         return self.secrets is not None and self.secrets.is_destroyed(key, era)
 
     def _entry(self, message: Any, headers: dict[str, Any], version: int) -> HistoryEntry:
-        key, value = message.key(), message.value() or b""
+        key = message.key()
+        value = message.value() or b""
         if version_in(headers) != version:
             place = message.topic(), message.partition(), message.offset()
             raise records.broken_events(*place, key, version)

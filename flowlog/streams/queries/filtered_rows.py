@@ -60,7 +60,9 @@ class _FilterReader:
         checked = {START, END, KEY} if has_text_keys else {START, END}
         if KEY in wanted.conditions and not has_text_keys:
             wanted = replace(wanted, limit=None, from_key=b"", to_key=None)
-        self._snapshot, self._node, self._wanted = snapshot, node, wanted
+        self._snapshot = snapshot
+        self._node = node
+        self._wanted = wanted
         self._checks = [
             condition for condition in wanted.conditions.items() if condition[0] in checked
         ]
@@ -71,7 +73,8 @@ class _FilterReader:
         self._query = Query(node.name, wanted.from_key, wanted.to_key, since_ms, until_ms)
 
     def rows(self) -> Iterator[Found]:
-        wanted, serde = self._wanted, self._node.state_key_serde
+        wanted = self._wanted
+        serde = self._node.state_key_serde
         if not all(wanted.conditions.values()):
             return
         if wanted.keys is not None and serde.format in _PLAIN_KEYS:
@@ -128,7 +131,8 @@ class _FilterReader:
 
     def _outer_windows(self, limit: int, *, is_descending: bool) -> Iterator[Found]:
         """The first or last windows that have so many rows together."""
-        starts, taken = [], []
+        starts = []
+        taken = []
         for start_ms in stored_starts(self._node.visible(self._snapshot)):
             starts.append(start_ms)
             yield _NO_ROW

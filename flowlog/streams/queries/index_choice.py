@@ -63,7 +63,8 @@ def _plan(node: StoreNode, index: ListedIndex, wanted: RowFilter) -> IndexPlan:
             times += prefixes
         is_the_order = wanted.order is not None and wanted.order.column == column
         if is_the_order or not all(low and high == low + AFTER for low, high in own):
-            ranges, is_ordered = own, is_ordered or is_the_order
+            ranges = own
+            is_ordered = is_ordered or is_the_order
             break
         prefixes = [prefix + low for prefix in prefixes for low, _ in own]
     is_exact = wanted.conditions.keys() <= {*covered, KEY, START, END}

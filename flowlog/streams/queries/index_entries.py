@@ -34,7 +34,8 @@ class IndexEntries:
             IndexBuildingError: it is being built, or this worker does not have it.
             StateError: INDEX_FAILED, the values of a row could not be computed.
         """
-        self._snapshot, self._node = snapshot, node
+        self._snapshot = snapshot
+        self._node = node
         self._subject = f"index {name} of table {node.name}"
         catalog = read_catalog(snapshot)
         if name not in catalog.ids:
@@ -56,7 +57,8 @@ class IndexEntries:
         last = prefix_end(head) if end is None else head + end
         indexer = TableIndexer(self._node, self.index) if self.index.functions else None
         for key, row_key in self._snapshot.scan_index(head + begin, last, is_descending):
-            entry, stored = key[len(head) :], self._snapshot.get(row_key)
+            entry = key[len(head) :]
+            stored = self._snapshot.get(row_key)
             assert stored is not None, "entries are written together with their rows"
             values = entry[: -len(END + row_key)]
             if indexer is not None and indexer.values_of([row_key], [stored])[0] != values:

@@ -96,7 +96,8 @@ def ranked_rows(
             f"ranking {index.name} takes {index.groups} values for its group, not {len(group)}",
             hint="give one value for each field in its per=",
         )
-    head, end_ms = encode_arguments(index, group), None
+    head = encode_arguments(index, group)
+    end_ms = None
     query = Query(
         node.name, index=index.name, limit=index.top, wanted_rows=index.top, is_one_page=True
     )

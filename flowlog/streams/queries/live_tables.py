@@ -46,7 +46,8 @@ class LiveTables:
         """Nothing connects yet."""
         self.versions = VersionWatch(admin_of(cluster), code.app)
         self.bootstrap = cluster.settings.bootstrap
-        self._cluster, self._code = cluster, code
+        self._cluster = cluster
+        self._code = code
         self._here = RoutedTables(QueryClient(cluster, code))
         """The service that answers for this process, which has no tasks."""
         self._lock = threading.Lock()
@@ -79,7 +80,8 @@ class LiveTables:
                 with naming_versions(self, NotHereError):
                     return read(self.tables_of(live), replace(options, waited_s=waited_s))
             except FlowlogError as error:
-                before, live = live, self.versions.current()
+                before = live
+                live = self.versions.current()
                 if live != before:
                     continue
                 if self.versions.is_hidden and isinstance(error, NotHereError):
@@ -190,7 +192,9 @@ class _LiveRows(Rows):
         after: Cursor | None,
     ) -> None:
         super().__init__(lambda *_: Page([]), query, (), after=after)
-        self._service, self._begin, self._options = service, begin, options
+        self._service = service
+        self._begin = begin
+        self._options = options
         self._is_by_key = not query.index and query.keys is None and after is None
         self._last_row: Row | None = None
         self.placed = self._rows_of_live_versions()
@@ -212,7 +216,8 @@ class _LiveRows(Rows):
         self, tables: VersionTables, options: ReadOptions
     ) -> tuple[LiveVersion, Placed]:
         """Begin the query in one version, or go on with it there."""
-        query, last = self._query, self._last_row
+        query = self._query
+        last = self._last_row
         tables.prepare(query.table, options)
         has_windows = tables.node(query.table)[1].window is not None
         self._is_by_key &= not (has_windows or tables.shows_answers(query.table))

@@ -357,7 +357,8 @@ class LocalTables:
         return self.shows_answers(query.table) and not query.is_lookup
 
     def _find(self, query: Query, read: Read) -> Rows:
-        page, since_ms = Page([]), 0
+        page = Page([])
+        since_ms = 0
         for partition in self._partitions_of(query.table, query.from_key):
             page = read(query, partition)
             while not page.rows and page.next is not None:
@@ -416,7 +417,8 @@ class Read(Protocol):
 
 def position_of(task: QueriedTask) -> dict[str, int]:
     """By partition, the committed offset below which all input shows in the task's tables."""
-    offsets, position = task.committed_offsets, task.committed_position
+    offsets = task.committed_offsets
+    position = task.committed_position
     return {
         f"{topic}-{task.partition}": position.settled_offset(topic, offset)
         for topic, offset in offsets.items()

@@ -78,7 +78,8 @@ class OpenReads:
         last_answer_of: Callable[[str], StoreSnapshot | None],
     ) -> None:
         """See `Topology.shows_answers` and `ViewsTask.last_answer_of`."""
-        self._shows_answers, self._last_answer_of = shows_answers, last_answer_of
+        self._shows_answers = shows_answers
+        self._last_answer_of = last_answer_of
         self._reads: dict[tuple[str, str, int, bytes], _OpenRead] = {}
         """The one that has waited longest is first."""
         self._lock = threading.Lock()
@@ -135,7 +136,8 @@ class OpenReads:
         if not self._shows_answers(node.name):
             return store.snapshot()
         # A large change may end or begin while the snapshot is taken, so ask before and after.
-        last_answer, snapshot = self._last_answer_of(node.name), store.snapshot()
+        last_answer = self._last_answer_of(node.name)
+        snapshot = store.snapshot()
         with ExitStack() as stack:
             stack.callback(snapshot.close)
             if snapshot.position().is_mixed:
@@ -163,7 +165,8 @@ class OpenReads:
                 self._timer = None
             if self._reads and self._timer is None:
                 self._timer = threading.Timer(IDLE_S / 10, self._close_abandoned)
-                self._timer.name, self._timer.daemon = "flowlog-snapshots", True
+                self._timer.name = "flowlog-snapshots"
+                self._timer.daemon = True
                 self._timer.start()
 
     def _close_oldest(self, most: int, idle_s: float, *, of_cursors: bool) -> None:
@@ -207,7 +210,8 @@ def _is_enough(rows: list[Row], node: StoreNode, wanted: int | None) -> bool:
 
 def _take(scanned: Iterator[Row | None], limit: int) -> tuple[list[Row], bool]:
     """The next rows, and whether there may be more."""
-    rows, size_bytes = [], 0
+    rows = []
+    size_bytes = 0
     for steps, row in enumerate(scanned, 1):
         if row is not None:
             rows.append(row)

@@ -85,7 +85,8 @@ class Owners:
                 return
             try:
                 self._positions = self._find()
-                self._known_s, self.problem = started_s, ""
+                self._known_s = started_s
+                self.problem = ""
             except FlowlogError as error:
                 self.problem = str(error)
             self._refreshed_s = time.monotonic()

@@ -137,7 +137,8 @@ class Rows(Iterator[Row]):
     def _rows_of(
         self, partition: int, after: Cursor | None, page: Page | None
     ) -> Iterator[tuple[Cursor, Row]]:
-        begin, snapshot_id = self._query.begin, ""
+        begin = self._query.begin
+        snapshot_id = ""
         if after is not None:  # two partitions may have the same key
             last_lower = after.partition - 1 if self._query.is_descending else after.partition
             begin = after.at + b"\0" * (partition <= last_lower)
@@ -159,7 +160,9 @@ class Rows(Iterator[Row]):
                 yield Cursor(row.at, partition), row
             if page.next is None:
                 return
-            begin, snapshot_id, page = page.next, page.snapshot_id, None
+            begin = page.next
+            snapshot_id = page.snapshot_id
+            page = None
 
     def _resume(self, partition: int, begin: bytes, snapshot_id: str) -> Page | None:
         """The next page of a cursor's snapshot; None if that is gone."""

@@ -201,7 +201,8 @@ def _page_of(
     entries: Iterator[tuple[bytes, Row | None]], store: StoreReader, node: StoreNode, query: Query
 ) -> Page:
     rows: list[Row] = []
-    size_bytes, resume_at = 0, None
+    size_bytes = 0
+    resume_at = None
     for scanned, (at, row) in enumerate(entries):
         is_full = size_bytes >= PAGE_BYTES and not query.is_one_page
         if len(rows) == query.limit or is_full or scanned == SCANNED_MAX:
@@ -279,7 +280,8 @@ def _find_indexed_rows(
     entries: IndexEntries, store: StoreReader, node: StoreNode, query: Query
 ) -> Iterator[tuple[bytes, Row | None]]:
     """Like `scan_rows`, with entries in place of store keys."""
-    begin, end = query.from_entry, query.to_entry
+    begin = query.from_entry
+    end = query.to_entry
     if not query.is_descending:
         begin = max(begin, query.begin)
     elif query.begin:

@@ -244,7 +244,8 @@ class RoutedTables(LocalTables):
         Raises `TableMovingError` if no worker responds in time, `AccessError` if one refuses.
         """
         deadline_s = time.monotonic() + options.wait_s - options.waited_s
-        owners, has_refreshed = self._worker.owners, False
+        owners = self._worker.owners
+        has_refreshed = False
         while True:
             if len(self._partitions(query.table)) != partition_count:
                 raise TableMovingError(f"table {query.table!r} was repartitioned", hint="ask again")
@@ -280,7 +281,8 @@ class RoutedTables(LocalTables):
         `may_ask`: whether it may block to ask the cluster.
         """
         task_id = TaskId(self.node(query.table)[0].number, partition)
-        task, owners = self._worker.running().get(task_id), self._worker.owners
+        task = self._worker.running().get(task_id)
+        owners = self._worker.owners
         place = f"partition {partition} of table {query.table!r}"
         if task is None:
             raise NotHereError(f"{place} is not here", owner=owners.get(task_id))

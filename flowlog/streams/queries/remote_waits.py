@@ -78,7 +78,8 @@ def let_a_worker_wait(
 
     `addresses` returns the workers, the best one first. It is told whether to look them up again.
     """
-    end_s, is_repeated = time.monotonic() + options.wait_s - options.waited_s, False
+    end_s = time.monotonic() + options.wait_s - options.waited_s
+    is_repeated = False
     while True:
         problems = []
         for address in addresses(is_repeated):

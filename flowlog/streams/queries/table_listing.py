@@ -105,11 +105,13 @@ def _misfits(table: ListedTable, node: StoreNode) -> Iterator[str]:
     if (table.kind == "window") != (node.window is not None):
         yield "only one of them has windows"
     try:
-        key, value = PartType.from_json(table.key_type), PartType.from_json(table.value_type)
+        key = PartType.from_json(table.key_type)
+        value = PartType.from_json(table.value_type)
     except ValueError:
         yield "its worker runs a release of flowlog whose types this one cannot read"
         return
-    own_key, own_value = node.state_key_serde, node.result_serde
+    own_key = node.state_key_serde
+    own_value = node.result_serde
     listed = _form(key, table.key, value, table.value)
     own = _form(PartType.of(own_key), own_key.name, PartType.of(own_value), own_value.name)
     if change := form_change(listed, own):

@@ -148,7 +148,8 @@ class _StoreOwners(Owners):
         for (topic, partition), position in sorted(commits, key=lambda item: item[1].commit_number):
             for store in position.stores or [f"no store behind {topic}"]:
                 task_id = TaskId(self.number_of(store), partition)
-                latest[task_id], self._topics[task_id] = position, topic
+                latest[task_id] = position
+                self._topics[task_id] = topic
         self.placement_number = max((position.placement for position in latest.values()), default=0)
         return latest
 
@@ -216,7 +217,8 @@ class OtherVersionTables(VersionTables):
             TableMovingError: no worker has responded in time.
         """
         deadline_s = time.monotonic() + options.wait_s - options.waited_s
-        owners, task_id = self.owners, TaskId(self.owners.number_of(table), 0)
+        owners = self.owners
+        task_id = TaskId(self.owners.number_of(table), 0)
         has_refreshed = False
         while True:
             reason = owners.problem or "no worker of that version serves queries"

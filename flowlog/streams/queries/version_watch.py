@@ -66,7 +66,8 @@ class _SwitchLog(VersionLog):
             self.switch_number = self.versions.number
 
     def forget(self) -> None:
-        self.versions, self.switch_number = Versions(), 0
+        self.versions = Versions()
+        self.switch_number = 0
 
 
 class VersionWatch:
@@ -92,7 +93,8 @@ class VersionWatch:
 
     def last_known(self) -> LiveVersion | None:
         """The version of the last read, or None before the first. It does not block."""
-        lease, now_s = self._lease, time.monotonic()
+        lease = self._lease
+        now_s = time.monotonic()
         if lease is None or now_s - self._started_s > lease.duration_s / 2:
             self._start_read()
         return None if lease is None else lease.live
@@ -138,7 +140,8 @@ class VersionWatch:
     def _start_read(self) -> Future[None]:
         """The read that is under way, or a new one. A failed one stands for a moment."""
         with self._lock:
-            last, now_s = self._reading, time.monotonic()
+            last = self._reading
+            now_s = time.monotonic()
             is_paused = self._problem and now_s - self._started_s < READ_WAIT_S
             if last is None or (last.done() and not is_paused):
                 self._started_s = now_s
@@ -157,7 +160,8 @@ class VersionWatch:
             self._lease = _Lease(live, started_s, HIDDEN_LEASE_S)
         else:
             live = LiveVersion(application_id(self._name, versions.live), self._log.switch_number)
-            self._lease, self.is_hidden = _Lease(live, started_s, _lease_s(versions)), False
+            self._lease = _Lease(live, started_s, _lease_s(versions))
+            self.is_hidden = False
         self._problem = ""
 
     def _warn(self, live: LiveVersion) -> None:

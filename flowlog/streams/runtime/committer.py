@@ -274,7 +274,8 @@ class Committer:
         topics = self._links.topics
         now_ms = self._links.clock.now_ms()
         offsets = []
-        definition, migrations = topics.definition_id, topics.migrations_id
+        definition = topics.definition_id
+        migrations = topics.migrations_id
         for task, position in positions.items():
             for topic, offset in task.next_offsets.items():
                 topic_position = replace(

@@ -54,9 +54,12 @@ class FormatGate:
     ) -> None:
         """`finished_upgrade_ms`: see `Versions`."""
         self.keeps_old_formats = os.environ.get(OLD_LAYOUTS, "") not in ("", "0")
-        self._admin, self._clock = admin, admin.clock
-        self._app, self._topics = topology.app, set(topology.source_topics())
-        self._finished_upgrade_ms, self._is_alone = finished_upgrade_ms, is_alone
+        self._admin = admin
+        self._clock = admin.clock
+        self._app = topology.app
+        self._topics = set(topology.source_topics())
+        self._finished_upgrade_ms = finished_upgrade_ms
+        self._is_alone = is_alone
         self._announced = self._allowed = self._logged_ms = 0
         self._next_check_s: dict[int, float] = {}
 

@@ -95,7 +95,8 @@ class Intake:
         for part, messages in polled.batches.items():
             if (task := self._task_of(part)) is None:
                 continue
-            topic, progress = part[0], task.progress.inputs[part[0]]
+            topic = part[0]
+            progress = task.progress.inputs[part[0]]
             if messages[0].offset() < progress.received_offset:
                 self._topics.check()  # Offsets go back around a rebalance, or in a new topic.
                 self._matches.refresh()
@@ -122,7 +123,8 @@ class Intake:
             self._maybe_pause(task, part, self._held_load(task, part))
         if not (is_sample_due or has_new_limits or self._guard.role != self._role):
             return False
-        self._next_sample_s, self._role = now_s + self._timing.arrival_s / 2, self._guard.role
+        self._next_sample_s = now_s + self._timing.arrival_s / 2
+        self._role = self._guard.role
         for task in self._tasks.running.values():
             if task not in sampled:
                 self._sample_ends(task, now_s)
@@ -155,7 +157,8 @@ class Intake:
                 enough = 2 + share_bytes * len(topic) // _bytes_of(topic)
                 limits[part] = min(enough, limits.get(part, enough))
         for part in sorted(limits.keys() - self._over_budget.keys()):
-            topic, enough = buffers[part], limits[part]
+            topic = buffers[part]
+            enough = limits[part]
             if self._stock_of(part) >= enough:
                 if part not in self._paused:
                     self._reader.pause([part])
@@ -261,7 +264,9 @@ class Intake:
 
         It does not wait for records beyond the version guard's last offset.
         """
-        guard, reader, inputs = self._guard, self._reader, task.progress.inputs
+        guard = self._guard
+        reader = self._reader
+        inputs = task.progress.inputs
         is_free = not guard.has_limits
         for part, end in reader.seen_ends(task.parts).items():
             progress = inputs[part[0]]

@@ -36,7 +36,9 @@ class LeaderFailures:
     """A tracker of the leaders of a worker's input partitions. Used by the task thread only."""
 
     def __init__(self, links: Links, tasks: TaskSet) -> None:
-        self._app, self._reader, self._admin = links.app, links.input, links.quick_admin
+        self._app = links.app
+        self._reader = links.input
+        self._admin = links.quick_admin
         self._tasks = tasks
         self._wait_s = links.topics.topology.time_rules.leader_wait_ms / 1000
         self._failovers: dict[TopicPart, Failover] = {}
@@ -79,7 +81,8 @@ class LeaderFailures:
         for part, end in self._reader.seen_ends(fetched.intersection(timed)).items():
             failed_s = now_s if part in cut_off else self._reader.last_error_s
             confirmed_s = self._reader.confirmed_s(part, end)
-            epoch, lost_s = self._reader.leader_epoch(part), self._reader.connection_lost_s(part)
+            epoch = self._reader.leader_epoch(part)
+            lost_s = self._reader.connection_lost_s(part)
             view = LeaderView(epoch, end, confirmed_s, failed_s, lost_s)
             self._follow(part, view, now_s)
             if part in self._earlier_epochs and view.epoch != NO_EPOCH:
@@ -106,7 +109,8 @@ class LeaderFailures:
         self, part: TopicPart, view: LeaderView, progress: InputProgress, now_s: float
     ) -> None:
         """Begin to wait for the producers if the leader has changed while the worker did not look."""
-        failover, earlier_epoch = self._failovers[part], self._earlier_epochs.pop(part)
+        failover = self._failovers[part]
+        earlier_epoch = self._earlier_epochs.pop(part)
         is_busy = view.end_offset > progress.fetched_offset or not progress.is_silent
         if is_busy and view.end_offset > 0:
             failover.note_busy(now_s)
@@ -124,7 +128,8 @@ class LeaderFailures:
             self._replicas = self._admin.in_background(partial(self._admin.replicas, topics))
         if not self._replicas.done():
             return
-        answer, self._replicas = self._replicas, None
+        answer = self._replicas
+        self._replicas = None
         try:
             replicas = answer.result()
         except ClientError as error:
@@ -132,7 +137,8 @@ class LeaderFailures:
             return
         for part in sorted(self._changed.keys() & replicas.keys()):
             total_count, in_sync_count = replicas[part]
-            has_commit, failover = self._changed.pop(part) != NO_EPOCH, self._failovers[part]
+            has_commit = self._changed.pop(part) != NO_EPOCH
+            failover = self._failovers[part]
             if total_count == 1 or not (has_commit or in_sync_count < total_count):
                 failover.end_wait()
             elif failover.has_failed:

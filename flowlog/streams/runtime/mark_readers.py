@@ -65,7 +65,8 @@ class MarkReaders:
         self._are_current = are_current
 
     def _runs_all(self, tasks: Collection[Task]) -> bool:
-        counts, numbers = self._links.topics.counts, {part.number for part in self._parts}
+        counts = self._links.topics.counts
+        numbers = {part.number for part in self._parts}
         own_count = sum(task.id.sub_topology in numbers for task in tasks)
         return own_count == sum(part.task_count(counts) for part in self._parts)
 

@@ -42,7 +42,8 @@ class Membership:
     def raise_restart(self) -> None:
         """After a poll, raise one of `REDONE` if its messages must be read again."""
         if self._restart_reason is not None:
-            reason, self._restart_reason = self._restart_reason, None
+            reason = self._restart_reason
+            self._restart_reason = None
             raise reason
 
     def start_restored(self) -> None:
@@ -70,7 +71,8 @@ class Membership:
         parts = [(entry.topic, entry.partition) for entry in partitions]
         for task_id in self._task_ids(parts):
             self._note_start(task_id)
-        running, restoring_count = self._tasks.running, len(self._tasks.restoring_jobs())
+        running = self._tasks.running
+        restoring_count = len(self._tasks.restoring_jobs())
         log.info(
             "%s: %s, %d to be restored",
             self._links.app,
@@ -80,7 +82,8 @@ class Membership:
         return [part for part in parts if self._tasks.task_id_of(*part) not in running]
 
     def on_revoked(self, partitions: Collection[TopicPart]) -> None:
-        gone, is_incremental = self._task_ids(partitions), self._links.input.is_incremental
+        gone = self._task_ids(partitions)
+        is_incremental = self._links.input.is_incremental
         if not gone:
             return
         try:

@@ -193,7 +193,8 @@ class LivePacing(Pacing):
 
     def note_commit(self, busy_s: float) -> None:
         is_light = busy_s - self._committed_busy_s < self._interval_s * TRICKLE_SHARE
-        self._is_trickle, self._was_behind = is_light and not self._was_behind, False
+        self._is_trickle = is_light and not self._was_behind
+        self._was_behind = False
         self._committed_busy_s = busy_s
 
 

@@ -88,7 +88,8 @@ class ReachWatch:
 
     def follow(self, links: Links) -> None:
         """Watch the brokers that these clients need, from now on."""
-        self._links, self._next_lookup_s = links, -inf
+        self._links = links
+        self._next_lookup_s = -inf
 
     def start(self, transport: Transport) -> None:
         """Begin to watch. There is nothing to check until `follow` is called."""
@@ -117,7 +118,8 @@ class ReachWatch:
         if self._silent_since_s or started_s >= self._next_lookup_s:
             with suppress(ClientError):
                 self._look_up(links)
-                is_current, self._next_lookup_s = True, started_s + LOOKUP_S
+                is_current = True
+                self._next_lookup_s = started_s + LOOKUP_S
                 if has_group:
                     self._look_up_workers(links)
         silent = links.quick_admin.silent_brokers(self._needed)
@@ -141,7 +143,8 @@ class ReachWatch:
 
     def _check_group(self, links: Links) -> bool:
         """Whether the group's commits can be read, which say who may answer a query."""
-        started_s, topics = links.clock.monotonic_s(), links.topics.topology.source_topics()
+        started_s = links.clock.monotonic_s()
+        topics = links.topics.topology.source_topics()
         try:
             links.quick_admin.commits(links.app, [(topic, 0) for topic in topics[:1]])
         except ClientError as error:
@@ -151,7 +154,8 @@ class ReachWatch:
                     self._group_problem = f"it cannot reach its group's coordinator: {error}"
                     log.warning("%s: %s", links.app, self._group_problem, extra=RARELY)
                 return False
-        self._group_silent_since_s, self._group_problem = inf, ""
+        self._group_silent_since_s = inf
+        self._group_problem = ""
         return True
 
     def _look_up(self, links: Links) -> None:

@@ -45,7 +45,8 @@ def unready_reason(session: Session) -> str | None:
 
 def _is_spare(session: Session) -> bool:
     """Whether every task already has a worker to itself."""
-    links, topology = session.links, session.topology
+    links = session.links
+    topology = session.topology
     if not links.input.is_incremental:
         return False  # the classic protocol delivers empty assignments
     if session.tasks.is_starting:

@@ -140,12 +140,14 @@ class Session:
             self.has_ended = False
             self._backlog = options.backlog
             self._kept = options.backlog.kept if options.backlog else None
-            self.reach, stop = options.reach, options.reach.new_stop(stop)
+            self.reach = options.reach
+            stop = options.reach.new_stop(stop)
             self.links = _connect(stack, app, transport, stop, options, kept=self._kept)
             self.reach.follow(self.links)
             self.topology = self.links.topics.topology
             options.on_topology(self.topology)
-            self._transport, self._connectors = transport, options.connectors
+            self._transport = transport
+            self._connectors = options.connectors
             self._snapshots: Snapshots | None = None
             if options.connectors is not None and self.links.guard.role.is_live:
                 options.connectors.keep_in_step(self.topology.transactions.topics_in_step())
@@ -243,7 +245,9 @@ class Session:
         self.membership.on_revoked(self.tasks.partitions())
 
     def _start_tasks(self, stack: ExitStack, transport: Transport, options: SessionOptions) -> None:
-        links, topology, clock = self.links, self.topology, transport.clock
+        links = self.links
+        topology = self.topology
+        clock = transport.clock
         global_reader = GlobalReader(
             transport,
             links.admin,
@@ -256,7 +260,8 @@ class Session:
         runner = self.pool = stack.enter_context(closing(options.open_calls(clock)))
         runner.open(topology, links.stop)
         restorer = stack.enter_context(closing(Restorer(transport, links.admin)))
-        topics, settings = links.topics, transport.settings
+        topics = links.topics
+        settings = transport.settings
         timing = self.timing = options.timing_of(topology)
         upstream = UpstreamWatch(links, timing)
         around = Surroundings(

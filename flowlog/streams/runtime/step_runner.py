@@ -69,7 +69,8 @@ class StepRunner:
         return self._process(task) if task.state is RUNNING else 0
 
     def _process(self, task: Task) -> int:
-        started_s, takes_frames = self._clock.monotonic_s(), task.pipeline.takes_frames
+        started_s = self._clock.monotonic_s()
+        takes_frames = task.pipeline.takes_frames
         if task.pipeline.takes_columns:
             self.pace.in_columns.add(task.id)
         if task.pipeline.wants_long_batches:
@@ -149,14 +150,16 @@ class StepRunner:
     @contextmanager
     def calling(self, task: Task) -> Iterator[None]:
         """Run a block that calls the app's functions. Raises as `Watchdog.watching`."""
-        started_s, was_in_steps = self._clock.monotonic_s(), THIS_THREAD.runs_plain_steps
+        started_s = self._clock.monotonic_s()
+        was_in_steps = THIS_THREAD.runs_plain_steps
         THIS_THREAD.runs_plain_steps = True
         try:
             with self.watchdog.watching(task.id):
                 yield
         finally:
             THIS_THREAD.runs_plain_steps = was_in_steps
-            now_s, is_expiring = self._clock.monotonic_s(), self._output.is_expiring()
+            now_s = self._clock.monotonic_s()
+            is_expiring = self._output.is_expiring()
             if is_expiring and started_s >= self._sends_early_s:
                 self._calm_s *= 10
             if is_expiring or now_s - started_s > BURST_S:

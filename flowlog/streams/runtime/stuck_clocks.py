@@ -43,7 +43,8 @@ class StuckClocks:
     def check(self, tasks: Collection[Task], now_s: float) -> None:
         """Look at the tasks now and then. The app's commits say whether other input is ahead."""
         if self._asking is not None and self._asking.done():
-            asked, self._asking = self._asking, None
+            asked = self._asking
+            self._asking = None
             try:
                 self._warn(tasks, asked.result())
             except ClientError as error:
@@ -74,7 +75,8 @@ class StuckClocks:
                 # A task has seen later input only if its time waits.
                 if any(position.seen_ms > stuck.time_ms for position in waiting):
                     self._warned_ms[name] = stuck.time_ms
-                    duration_s, time = stuck.last_s - stuck.since_s, time_text(stuck.time_ms)
+                    duration_s = stuck.last_s - stuck.since_s
+                    time = time_text(stuck.time_ms)
                     log.warning(
                         _STUCK, task.app, name, duration_s, time, stuck.key_text, STUCK_CURE
                     )

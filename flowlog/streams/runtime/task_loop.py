@@ -159,7 +159,8 @@ class TaskLoop:
 
     def _from_next_turn(self, tasks: list[Task]) -> list[Task]:
         """Go on where the last `_work` ran out of time, so that slow tasks cannot starve the rest."""
-        first, self._next_turn = self._next_turn, None
+        first = self._next_turn
+        self._next_turn = None
         start = tasks.index(first) if first in tasks else 0
         return tasks[start:] + tasks[:start]
 
@@ -186,7 +187,8 @@ class TaskLoop:
         self._intake.maybe_resume(is_busy=self.load.has_more_work)
         if self._has_news:
             self._timekeeper.follow()
-        tasks, now_s = self._tasks.running.values(), self._clock.monotonic_s()
+        tasks = self._tasks.running.values()
+        now_s = self._clock.monotonic_s()
         if self.pacing.take_check(now_s):
             self._timekeeper.check(now_s)
         if self.pacing.holds_commits:

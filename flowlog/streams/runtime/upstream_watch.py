@@ -68,7 +68,8 @@ class UpstreamWatch:
     """
 
     def __init__(self, links: Links, timing: Timing) -> None:
-        self._links, self._timing = links, timing
+        self._links = links
+        self._timing = timing
         topology = links.topics.topology
         self._writers = watched_writers(
             topology, links.topics.counts, with_own_inputs=timing.wait_s > 0
@@ -97,7 +98,9 @@ class UpstreamWatch:
         """
         if running.keys() == self._running or not self._writers:
             return
-        self._running, local, remote = set(running), set[TopicPart](), set[TopicPart]()
+        self._running = set(running)
+        local = set[TopicPart]()
+        remote = set[TopicPart]()
         for topic, writers in self._writers.items():
             self.commits[topic].has_remote = any(writer.task not in running for writer in writers)
             local.update(
@@ -106,7 +109,8 @@ class UpstreamWatch:
             for writer in writers:
                 parts = ((name, writer.task.partition) for name in writer.inputs)
                 (local if writer.task in running else remote).update(parts)
-        self.local_parts, self._remote_parts = sorted(local), sorted(remote)
+        self.local_parts = sorted(local)
+        self._remote_parts = sorted(remote)
         for part in self._remote.keys() - remote:
             del self._remote[part]
 
@@ -135,7 +139,8 @@ class UpstreamWatch:
     def _note_local(
         self, commits: WriterCommits, topic: str, writer: WatchedWriter, task: Task
     ) -> None:
-        progress, offsets = task.progress, task.committed_offsets
+        progress = task.progress
+        offsets = task.committed_offsets
         if topic in progress.marks.backfilled or _owes_records(task.committed_position, topic):
             return
         complete_s = passable_s = inf
@@ -154,7 +159,9 @@ class UpstreamWatch:
         commits.note(writer.number, progress.committed_s, complete_s, next_ms, passable_s)
 
     def _note_remote(self, commits: WriterCommits, topic: str, writer: WatchedWriter) -> None:
-        since_s, complete_s, request = -inf, inf, self._drain_request
+        since_s = -inf
+        complete_s = inf
+        request = self._drain_request
         passable_s = inf
         for name in writer.inputs:
             read = self._remote[name, writer.task.partition]
@@ -242,12 +249,15 @@ class UpstreamWatch:
 
 
 def _note_commit(remote: _RemoteInput, entry: Committed, answer: _Answer) -> None:
-    before, position = remote.position, decode_position(entry.metadata)
+    before = remote.position
+    position = decode_position(entry.metadata)
     offset = max(0, entry.offset)
     has_moved = offset != remote.offset or _waiting_calls(before) != _waiting_calls(position)
     if before is None or has_moved or before.due or before.backfills:
         remote.committed_s = answer.seen_s
-    remote.offset, remote.position, remote.asked_s = offset, position, answer.asked_s
+    remote.offset = offset
+    remote.position = position
+    remote.asked_s = answer.asked_s
     remote.ends.forget_below(position.settled_offset(entry.topic, offset) if position else offset)
 
 

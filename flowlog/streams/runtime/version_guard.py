@@ -223,7 +223,8 @@ class VersionGuard:
 
     def restrict(self, topology: Topology, kept: KeptResults | None = None) -> Topology:
         """The topology that the session runs. Call it once, after `check`."""
-        self._began_live, self._kept = self._role.is_live, kept
+        self._began_live = self._role.is_live
+        self._kept = kept
         if kept and kept.steps:
             return without_steps(topology, steps_left_out(topology, kept.steps), {})
         if self._began_live:
@@ -436,7 +437,8 @@ class VersionGuard:
             return
         self._next_follow_s = self._clock.monotonic_s() + FOLLOW_S
         self._follower = self._follower or self._transport.open_admin(is_quick=True)
-        parts, live = set(self._limits), application_id(self._app, self._log.versions.live)
+        parts = set(self._limits)
+        live = application_id(self._app, self._log.versions.live)
         try:
             commits = self._follower.commits(live, None if self._role.drain_request else parts)
         except ClientError as error:
@@ -444,7 +446,8 @@ class VersionGuard:
             self._next_follow_s = self._clock.monotonic_s() + FOLLOW_RETRY_S
             return
         for entry in commits:
-            part, position = (entry.topic, entry.partition), decode_position(entry.metadata)
+            part = (entry.topic, entry.partition)
+            position = decode_position(entry.metadata)
             if position is not None:
                 self._live_positions[part] = position
             if position is not None and part in parts:
@@ -475,8 +478,10 @@ class VersionGuard:
     def _update_role(self) -> None:
         if self._log.versions is self._applied_versions:
             return
-        self._applied_versions, before = self._log.versions, self._role
-        now, build = self._applied_versions, self._build
+        self._applied_versions = self._log.versions
+        before = self._role
+        now = self._applied_versions
+        build = self._build
         role = role_of(self._app, self._version, now)
         if build and (role.is_live or (now.kept, now.deferred) != (build.kept, build.deferred)):
             if role.is_live and not self.is_outdated:

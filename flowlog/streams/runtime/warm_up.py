@@ -46,20 +46,25 @@ class WarmUp:
     ) -> None:
         """Joins at once if there is little to copy, or nobody to go on meanwhile."""
         self.is_copying = False
-        self._links, self._next_tasks, self._standbys = links, next_tasks, standbys
+        self._links = links
+        self._next_tasks = next_tasks
+        self._standbys = standbys
         self._join = join
-        self._end_s, self._predict_s = inf, 0.0
+        self._end_s = inf
+        self._predict_s = 0.0
         tasks = self._predict()
         if not tasks or self._record_count(tasks) <= least_records:
             join()
             return
         log.info("%s: copying the tables of %s first", links.app, plural(len(tasks), "task"))
-        self.is_copying, self._end_s = True, links.clock.monotonic_s() + WARM_UP_MAX_S
+        self._end_s = links.clock.monotonic_s() + WARM_UP_MAX_S
+        self.is_copying = True
         standbys.expect(tasks)
 
     def step(self) -> None:
         """Join the group once the copies are ready. Called in each pass."""
-        now_s, standbys = self._links.clock.monotonic_s(), self._standbys
+        now_s = self._links.clock.monotonic_s()
+        standbys = self._standbys
         if not self.is_copying:
             if now_s >= self._end_s:
                 self._end_s = inf
@@ -70,13 +75,15 @@ class WarmUp:
             if now_s >= self._end_s:
                 log.warning("%s: joining before its tables are copied", self._links.app)
             if standbys.has_expected or standbys.has_failed or now_s >= self._end_s:
-                self.is_copying, self._end_s = False, now_s + HANDOVER_S
+                self.is_copying = False
+                self._end_s = now_s + HANDOVER_S
                 self._join()
 
     def _predict(self) -> set[TaskId]:
         """The tasks with stores that the worker would take from others; none if it cannot tell."""
         links = self._links
-        parts, member_id = links.topics.topology.sub_topologies, links.input.next_member_id
+        parts = links.topics.topology.sub_topologies
+        member_id = links.input.next_member_id
         if not (member_id and any(part.stores for part in parts)):
             return set()
         try:

@@ -163,7 +163,8 @@ class Watchdog:
             self._on_beat()
 
     def _note_progress(self, task_id: TaskId) -> None:
-        before_s, self.progress_s = self.progress_s, self._clock.monotonic_s()
+        before_s = self.progress_s
+        self.progress_s = self._clock.monotonic_s()
         if self.progress_s - before_s > self._reader.poll_interval_s:
             raise CallTooLongError(task_id, self.progress_s - before_s)
 
@@ -200,7 +201,8 @@ class Watchdog:
 
     def _maybe_warn(self, task_id: TaskId, started_s: float) -> None:
         now_s = self._clock.monotonic_s()
-        call_s, batch_s = now_s - self.progress_s, now_s - started_s
+        call_s = now_s - self.progress_s
+        batch_s = now_s - started_s
         if self._stop.is_set() and batch_s > STOP_PATIENCE_S:
             log.warning(_STOPPING, task_id, self._place(), batch_s, extra=RARELY)
         elif call_s > PATIENCE_S:

@@ -169,9 +169,11 @@ class Worker(ServedWorker):
             reach=ReachWatch(partial(read_worker, self.access)),
             on_topology=self._follow_topology,
         )
-        self.counters, self.input_end = self._options.counters, self._options.input_end
+        self.counters = self._options.counters
+        self.input_end = self._options.input_end
         self._reach = self._options.reach
-        self._http_address, self._open_pages = http, open_pages
+        self._http_address = http
+        self._open_pages = open_pages
         self._server: HttpServer | None = None
         self._tables = None
         self._write_waits = WriteWaits(lambda: self._session, lambda: RoutedTables(self))

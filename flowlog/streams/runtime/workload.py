@@ -30,8 +30,11 @@ class Workload:
         committer: Committer,
         scheduler: Scheduler,
     ) -> None:
-        self._links, self._set, self._steps = links, tasks, steps
-        self._committer, self._scheduler = committer, scheduler
+        self._links = links
+        self._set = tasks
+        self._steps = steps
+        self._committer = committer
+        self._scheduler = scheduler
         self._tasks = tasks.running.values()
         self.has_more_work = False
         """Whether the tasks' last turns have left work that needs no new input. The loop sets it."""

@@ -156,9 +156,11 @@ def _describe(kind: Any, converter_of: Callable[[Any], Any], *, only_fields: boo
 
 
 def _as_field(part: _Part, dataclass: type, field: dataclasses.Field[Any]) -> _Part:
-    traits, make_default = part.traits, _default_maker(field)
+    traits = part.traits
+    make_default = _default_maker(field)
     if is_in_class(dataclass, field.name):
-        traits, make_default = traits | Trait.IS_IN_CLASS, partial(getattr, dataclass, field.name)
+        traits = traits | Trait.IS_IN_CLASS
+        make_default = partial(getattr, dataclass, field.name)
     return part._replace(name=field.name, traits=traits, make_default=make_default)
 
 
@@ -207,7 +209,8 @@ def _is_plain_field(kind: Any, *around: Any) -> bool:
 
 
 def _has_no_objects(kind: Any) -> bool:
-    origin, arguments = typing.get_origin(kind), typing.get_args(kind)
+    origin = typing.get_origin(kind)
+    arguments = typing.get_args(kind)
     if origin is typing.Annotated:
         return noted_serde(kind) is None and _has_no_objects(arguments[0])
     if isinstance(kind, typing.NewType):

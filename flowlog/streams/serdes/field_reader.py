@@ -153,7 +153,8 @@ class FieldReader:
             [field.name for field in type_info.fields],
         ):
             raise TypeError("the class may check or change its fields")
-        fields, parts = type_info.fields, []
+        fields = type_info.fields
+        parts = []
         if tag_name := getattr(type_info, "tag_field", None):
             fields = (info.Field("", tag_name, info.LiteralType((type_info.tag,))), *fields)
         for index, field in enumerate(fields):

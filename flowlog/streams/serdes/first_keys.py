@@ -41,7 +41,8 @@ class TwoSpellings(Serde[Any]):
 
 def with_first_spelling(key_type: Any, serde_of: Callable[[Any], Serde[Any]]) -> Serde[Any]:
     """The serde of a key type, as a `TwoSpellings` if format 1 has other bytes for some keys."""
-    serde, first = serde_of(key_type), _first_serde(key_type, serde_of)
+    serde = serde_of(key_type)
+    first = _first_serde(key_type, serde_of)
     if first is None:
         return serde
     chosen = [serde]

@@ -60,7 +60,8 @@ class _Spellings:
 
     def __init__(self, name: str, remedy: str) -> None:
         self.has_reported = False
-        self._name, self._remedy = name, remedy
+        self._name = name
+        self._remedy = remedy
         self._first: dict[Hashable, bytes] = {}
 
     def add(self, identity: Hashable, data: bytes) -> None:
@@ -88,7 +89,8 @@ class _FormCheck:
     """
 
     def __init__(self, key_type: Any, encode: Encode) -> None:
-        self._encode, self._spellings = encode, _Spellings(type_name(key_type), _FORM_REMEDY)
+        self._encode = encode
+        self._spellings = _Spellings(type_name(key_type), _FORM_REMEDY)
         self._seen: set[bytes] = set()
 
     def encode(self, key: Any) -> bytes:
@@ -129,7 +131,8 @@ class _FieldCheck:
     """
 
     def __init__(self, key_type: Any, encode: Encode) -> None:
-        self._name, self._encode = type_name(key_type), encode
+        self._name = type_name(key_type)
+        self._encode = encode
         self._spellings: _Spellings | None = None
         """None before the warning."""
 

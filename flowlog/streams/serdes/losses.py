@@ -103,7 +103,8 @@ def losses(
     is_converted = is_msgspec and type(before) is not type(after)
     if is_converted and (type(after) is deque or is_array_class(type(after))):
         yield f"{path} is a {_class_of(before)} and would be read back as a {_class_of(after)}"
-    old, new = parts_of(before), parts_of(after)
+    old = parts_of(before)
+    new = parts_of(after)
     if old is None or new is None:
         is_state = path.startswith("state")
         is_comparable = isinstance(after, _ATOMS) or (is_state and isinstance(after, _TYPED_ATOMS))

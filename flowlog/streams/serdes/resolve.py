@@ -75,7 +75,8 @@ def _key_serde(key_type: Any) -> Serde[Any]:
         serde = replace(serde, encode=with_field_check(key_type, serde.encode))
     serde = checked_keys(serde)
     if float in types_in(key_type):  # 5 is read back as 5.0.
-        encode, decode = serde.encode, serde.decode
+        encode = serde.encode
+        decode = serde.decode
         return replace(serde, encode=lambda key: encode(_with_one_zero(decode(encode(key)))))
     return (text_serde(serde.type) if serde.format == "json" else None) or serde
 

@@ -112,7 +112,8 @@ def with_round_trips(
     add_shape = with_shape if keeps_shapes else with_padding
     least_shape = None
     if not is_output and (field_serdes := FieldSerdes.of(serde)):
-        encode, decode = field_serdes.encoder(encode), field_serdes.decoder(decode)
+        encode = field_serdes.encoder(encode)
+        decode = field_serdes.decoder(decode)
         # With another name, no bytes pass unchanged. With a shape, no reader takes a row for plain JSON.
         serde = replace(serde, name=f"{serde.name} with the serdes of its fields")
         least_shape = NO_SHAPE if keeps_shapes else None
@@ -221,7 +222,8 @@ def checked_keys(serde: Serde[Any]) -> Serde[Any]:
     """A serde of JSON keys that raises TypeError for a key that would be read back as another."""
     if serde.format != "json":
         return serde
-    encode, decode = serde.encode, strict_form(serde.decode)
+    encode = serde.encode
+    decode = strict_form(serde.decode)
 
     def encode_and_check(key: Any) -> bytes:
         encoded = encode(key)

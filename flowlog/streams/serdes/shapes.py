@@ -53,7 +53,8 @@ def shape_of(
     before: Any, after: Any, *, with_tuples: bool = True, with_originals: bool = False
 ) -> Shape | None:
     """What the decoded `after` lacks of `before`; None if nothing that a shape can hold."""
-    old, new = parts_of(before), parts_of(after)
+    old = parts_of(before)
+    new = parts_of(after)
     if old is None or new is None:
         return _shape_of_atom(before, after, with_original=with_originals)
     inner: list[tuple[Any, Shape]] = []

@@ -52,7 +52,8 @@ class SubclassWatch:
         ]
         self._seen: set[tuple[int, type]] = set()
         if find := self._finder(declared):
-            self._find, self.encode = find, self._encode_and_watch
+            self._find = find
+            self.encode = self._encode_and_watch
             self.plain_class = declared.cls if parts == [declared] else None
 
     def _encode_and_watch(self, value: Any) -> bytes:

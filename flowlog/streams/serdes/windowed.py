@@ -29,8 +29,10 @@ def windowed_serde(
 
     `size_ms`: that of all windows, for readers without the app's code.
     """
-    encode_key, decode_key = inner.encode, inner.decode
-    pack, unpack_from = START.pack, START.unpack_from
+    encode_key = inner.encode
+    decode_key = inner.decode
+    pack = START.pack
+    unpack_from = START.unpack_from
 
     def encode(windowed: Windowed[Any]) -> bytes:
         return encode_key(windowed.key) + pack(windowed.start)

@@ -145,7 +145,8 @@ class StoreCache:
     def written(self, cache_entries: int) -> None:
         """Called once the flushed changes are stored: evict the least recently used."""
         if len(self._young) > cache_entries // 2:
-            self._old, self._young = self._young, {}
+            self._old = self._young
+            self._young = {}
         if len(self) > cache_entries:
             self._old = {}
 

@@ -15,7 +15,8 @@ class WithoutRows:
     """
 
     def __init__(self, store: Store, rests: Mapping[bytes, bytes | None]) -> None:
-        self._store, self._rests = store, rests
+        self._store = store
+        self._rests = rests
 
     def get(self, key: bytes) -> bytes | None:
         return self._rests[key] if key in self._rests else self._store.get(key)

@@ -193,12 +193,14 @@ class StoreIndexes:
 
         The entries are sorted, which RocksDB writes much faster.
         """
-        head, progress = indexer.id, self._progress[indexer.id]
+        head = indexer.id
+        progress = self._progress[indexer.id]
         if indexer.end is not None:
             rows = {key: row for key, row in rows.items() if indexer.begin <= key < indexer.end}
         keys, values = _values_of(indexer, rows)
         old_values = self._store.read_index(keys, head + _POINTER)
-        entry_head, pointer_head = head + ENTRY, head + _POINTER
+        entry_head = head + ENTRY
+        pointer_head = head + _POINTER
         pointers: dict[bytes, bytes | None] = {}
         entries: dict[bytes, bytes | None] = {}
         for key, value, old in zip(keys, values, old_values, strict=True):

@@ -79,7 +79,8 @@ class MemoryStore:
     def snapshot(self) -> MemoryStore:
         copy = MemoryStore()
         with self._lock:
-            copy._values, copy._position = dict(self._values), self._position
+            copy._values = dict(self._values)
+            copy._position = self._position
             copy._index_values = dict(self._index_values)
         return copy
 

@@ -51,9 +51,11 @@ class RocksStore:
         if isinstance(place, Path):
             place = Database(place, memory or StateMemory(), lock_wait_s=lock_wait_s)
         self.path = place.path
-        self._database, self._failure = place, place.failure
+        self._database = place
+        self._failure = place.failure
         self._reader: Database | _Closed = place
-        self._space, self._data = space, space.data
+        self._space = space
+        self._data = space.data
         self._indexes: IndexKeeper | None = None
         self.watcher: StoreWatcher | None = None
         self._write_batch: Any = WriteBatch
@@ -132,7 +134,8 @@ class RocksStore:
         return values
 
     def write_index(self, changes: Collection[Change], cleared: Collection[bytes] = ()) -> None:
-        batch, head = self._write_batch(raw_mode=True), self._space.index
+        batch = self._write_batch(raw_mode=True)
+        head = self._space.index
         for prefix in cleared:
             batch.delete_range(head + prefix, prefix_end(head + prefix))
         _add_changes(batch, head, changes)
@@ -175,7 +178,8 @@ class RocksStore:
 
     def close(self) -> None:
         if self._reader is self._database:
-            watcher, self.watcher = self.watcher, None
+            watcher = self.watcher
+            self.watcher = None
             if watcher and not self.damage:
                 watcher.before_close()
             self._reader = _Closed()

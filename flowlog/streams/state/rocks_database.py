@@ -85,7 +85,9 @@ class Database:
         self.is_loading = self.is_closed = False
         self.lock = threading.RLock()
         """Held while it is closed or reopened, and while stores come and go."""
-        self._memory, self._store_count, self._lock_wait_s = memory, store_count, lock_wait_s
+        self._memory = memory
+        self._store_count = store_count
+        self._lock_wait_s = lock_wait_s
         self._closed_error = DbClosedError
         self._write_options = WriteOptions()
         self._write_options.disable_wal = True
@@ -134,7 +136,8 @@ class Database:
         from rocksdict import WriteBatch
 
         heads = sorted(space.head for space in kept)
-        begins, ends = [GUESTS, *(head + b"\xff" for head in heads)], [*heads, AFTER_GUESTS]
+        begins = [GUESTS, *(head + b"\xff" for head in heads)]
+        ends = [*heads, AFTER_GUESTS]
         for begin, end in zip(begins, ends, strict=True):
             if self._has_keys(begin, end):
                 batch = WriteBatch(raw_mode=True)
@@ -183,7 +186,8 @@ class Database:
     def flush(self, *, waits: bool = True) -> None:
         """See `Store.flush`."""
         if self._has_unflushed or (waits and self._is_flushing):
-            self._has_unflushed, self._is_flushing = False, True
+            self._has_unflushed = False
+            self._is_flushing = True
             try:
                 self.db.flush(wait=waits)
             except Exception as error:
@@ -271,7 +275,8 @@ class Database:
 
     def _wait_for_room(self) -> None:
         """Let RocksDB's threads keep up: a write that has to wait holds the interpreter's lock."""
-        count, deadline = self.db.property_int_value, time.monotonic() + ROOM_WAIT_S
+        count = self.db.property_int_value
+        deadline = time.monotonic() + ROOM_WAIT_S
         while count(_FULL_MEMTABLES) >= LOADING_MEMTABLES or count(_NEWEST_FILES) >= LOADING_FILES:
             if time.monotonic() > deadline:
                 return  # the write will say what is wrong, as with a full disk

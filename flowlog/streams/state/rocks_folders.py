@@ -48,7 +48,8 @@ class StoreFolders:
         `deletes_former_guests`: the rows of stores that have left a task go, since no erasure would reach them.
         """
         self._deletes_former_guests = deletes_former_guests
-        self._folder, self._memory = folder, memory
+        self._folder = folder
+        self._memory = memory
         self.set_tasks(tasks)
         self._databases = WeakValueDictionary[_TaskKey, Database]()
         self._locks = defaultdict[_TaskKey, threading.Lock](threading.Lock)

@@ -49,7 +49,8 @@ class SpilledTimes:
         self.last: Timed = (-_ZERO_MS, b"")
         """No entry is later."""
         self._has_last = False
-        self._store, self._prefix = store, SPILLED + name
+        self._store = store
+        self._prefix = SPILLED + name
         self._removed: set[Timed] = set()
         clear_spilled(store, self._prefix)
 
@@ -62,13 +63,15 @@ class SpilledTimes:
         """The time of the last entry; None if there are none."""
         if self.first is not None and not self._has_last:
             self.write()
-            begin, end = self._pack(self.first), self._pack(self.last) + b"\0"
+            begin = self._pack(self.first)
+            end = self._pack(self.last) + b"\0"
             with closing(self._store.snapshot()) as snapshot:
                 last_row = next(snapshot.scan_index(begin, end, is_descending=True), None)
             if last_row is None:
                 self.first = None
             else:
-                self.last, self._has_last = self._unpack(last_row[0]), True
+                self.last = self._unpack(last_row[0])
+                self._has_last = True
         return None if self.first is None else self.last[0]
 
     def add(self, entries: Iterable[tuple[Timed, bytes]]) -> None:
@@ -100,7 +103,8 @@ class SpilledTimes:
 
     def _added(self, entry: Timed) -> bytes:
         if self.first is None or entry >= self.last:
-            self.last, self._has_last = entry, True
+            self.last = entry
+            self._has_last = True
         if self.first is None or entry < self.first:
             self.first = entry
         return self._pack(entry)

@@ -22,10 +22,8 @@ class StoredMessage(msgspec.Struct, array_like=True):
     @classmethod
     def of(cls, message: Any, *subclass_fields: Any) -> Self:
         """Copy a client's message."""
-        place, headers = (
-            (message.topic(), message.partition(), message.offset()),
-            list(message.headers() or ()),
-        )
+        place = (message.topic(), message.partition(), message.offset())
+        headers = list(message.headers() or ())
         return cls(
             place, message.key(), message.value(), message.timestamp(), headers, *subclass_fields
         )

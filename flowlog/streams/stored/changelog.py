@@ -91,8 +91,10 @@ class Restoring:
         self._store = store
         self._stream_time_ms = stream_time_ms
         self._inputs = store.position().inputs
-        self._is_view, self._is_mixed = node.in_view is not None, store.position().is_mixed
-        self._has_windows, self._expiry_ms = node.window is not None, store.position().expiry_ms
+        self._is_view = node.in_view is not None
+        self._is_mixed = store.position().is_mixed
+        self._has_windows = node.window is not None
+        self._expiry_ms = store.position().expiry_ms
         if self._has_windows and is_from_start:
             self._expiry_ms = NOTHING_EXPIRED
         self._key_form = node.layout.changelog

@@ -46,7 +46,8 @@ def due_walks(
     All migrations come first, because a join reads two tables.
     `refilled`: the topics of sinks that get a table's rows as with `backfill=True`.
     """
-    due, stores = due_migrations(before, now), sub_topology.stores
+    due = due_migrations(before, now)
+    stores = sub_topology.stores
     walks = [RowWalk(node.name, migration=due[node.name]) for node in stores if node.name in due]
     for table in stores:
         steps = backfilled_steps(table)

@@ -64,7 +64,8 @@ class ErasedKeys:
         self.by_sink_topic = defaultdict[str, dict[bytes, ErasedKey]](dict)
         """For the topics that only a stream's sink reads."""
         self.by_key = defaultdict[bytes, list[Erasure]](list)
-        self._topology, self._topic_ids = topology, topic_ids
+        self._topology = topology
+        self._topic_ids = topic_ids
         self._inputs = set(topology.source_topics()) - {
             topic.name for topic in topology.internal_topics
         }
@@ -166,7 +167,8 @@ class ErasedKeys:
         partition = message.partition()
         offset = message.offset()
         if topic in self._commands:  # An event is as old as its command.
-            headers, topic = dict(message.headers() or ()), self._commands[topic]
+            headers = dict(message.headers() or ())
+            topic = self._commands[topic]
             offset = int(headers.get(command_records.COMMAND_OFFSET) or -1)
             if offset < 0 and (place := headers.get(command_records.SENT_TO)):
                 partition, offset = map(int, place.split()[:2])
@@ -184,7 +186,8 @@ class ErasedKeys:
     @cached_property
     def _origins_of_events(self) -> dict[str, set[str]]:
         """For each topic that a failed event may name, the origins of its aggregate's keys."""
-        topology, origins = self._topology, {}
+        topology = self._topology
+        origins = {}
         for name, aggregate in topology.aggregates().items():
             outboxes = (topic for topic, owner in topology.outboxes.items() if owner == name)
             for topic in aggregate.events.topic, aggregate.events.commands_topic, *outboxes:

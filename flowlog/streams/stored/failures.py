@@ -45,7 +45,8 @@ def skip_note(error: Exception, step: str, message: Any, row: Sequence[Any] | No
     if message is None:
         digest, time_ms = (_digest(None, row[0], row[2], ()), row[2]) if row else ("", "")
     else:
-        digest, time_ms = _digest_of(message), message.timestamp()[1]
+        digest = _digest_of(message)
+        time_ms = message.timestamp()[1]
     fields = {"step": step, "exception": type(error).__qualname__, "record": digest}
     fields["timestamp"] = str(time_ms)
     return [(PREFIX + name, text.encode()) for name, text in fields.items()]

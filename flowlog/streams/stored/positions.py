@@ -467,7 +467,8 @@ def encode_position(position: TaskPosition) -> str:
 def _with_names(
     position: TaskPosition, convert: Callable[[Iterable[str]], Iterable[str]]
 ) -> TaskPosition:
-    stores, channels = tuple(convert(position.stores)), tuple(convert(position.channels))
+    stores = tuple(convert(position.stores))
+    channels = tuple(convert(position.channels))
     return structs.replace(position, stores=stores, channels=channels)
 
 

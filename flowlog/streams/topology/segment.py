@@ -132,7 +132,8 @@ class Segment:
             frame = frame.f_back
         while traceback.tb_next is not None and self._is_deep_block(traceback.tb_next.tb_frame):
             traceback = traceback.tb_next
-        names, variables = self.input_lines[traceback.tb_lineno - 1], frame.f_locals
+        names = self.input_lines[traceback.tb_lineno - 1]
+        variables = frame.f_locals
         if names is None or (names.yielded and variables[names.yielded] is not UNSET):
             return None
         if names == UNREAD:

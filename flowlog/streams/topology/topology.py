@@ -221,7 +221,8 @@ class SubTopology:
 
         They may if they get no other rows, read no other table, and no other step reads theirs.
         """
-        after, others = {step}, [source.segment for source in self.entries]
+        after = {step}
+        others = [source.segment for source in self.entries]
         for stage in self.stages:
             if stage.segment is None:
                 continue
@@ -645,7 +646,8 @@ class Topology:
 
     def is_in_loop(self, repartition_topic: str) -> bool:
         """Whether the topic's writers read results derived from its records."""
-        left, seen = [self.sub_topology_of(repartition_topic)], set[int]()
+        left = [self.sub_topology_of(repartition_topic)]
+        seen = set[int]()
         while left:
             sub_topology = left.pop()
             if sub_topology.number not in seen:

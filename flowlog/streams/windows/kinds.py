@@ -100,7 +100,8 @@ def tumbling(
     Raises:
         ConfigError: a duration that cannot be read, a size of 0, a retention below size + grace.
     """
-    size_ms, grace_ms = to_ms(size), to_ms(grace)
+    size_ms = to_ms(size)
+    grace_ms = to_ms(grace)
     if retention is None:
         return TumblingWindow(size_ms, grace_ms, max(DAY_MS, size_ms + grace_ms), time_per_key)
     retention_ms = to_ms(retention)
@@ -286,7 +287,8 @@ def hopping(
     Raises:
         ConfigError: durations that cannot be read or do not fit together.
     """
-    size_ms, grace_ms = to_ms(size), to_ms(grace)
+    size_ms = to_ms(size)
+    grace_ms = to_ms(grace)
     kept_ms = _retention(retention, size_ms + grace_ms, "size + grace")
     return HoppingWindow(size_ms, to_ms(every), grace_ms, kept_ms, time_per_key)
 
@@ -313,7 +315,8 @@ def custom_windows(
     Raises:
         ConfigError: `bounds` is no function, or durations that cannot be read or do not fit together.
     """
-    size_ms, grace_ms = to_ms(longest), to_ms(grace)
+    size_ms = to_ms(longest)
+    grace_ms = to_ms(grace)
     if not callable(bounds) or size_ms == 0:
         raise ConfigError(
             "custom windows need a function, and a longest size of more than 0",
@@ -340,7 +343,8 @@ def sliding(
     Raises:
         ConfigError: durations that cannot be read or do not fit together.
     """
-    size_ms, grace_ms = to_ms(size), to_ms(grace)
+    size_ms = to_ms(size)
+    grace_ms = to_ms(grace)
     # A record can still make a window that is built from one of twice the size ago.
     kept_ms = _retention(retention, size_ms + grace_ms + 1, "size + grace")
     return SlidingWindow(size_ms, grace_ms, kept_ms, time_per_key)
@@ -361,7 +365,8 @@ def session(
     Raises:
         ConfigError: durations that cannot be read or do not fit together.
     """
-    gap_ms, grace_ms = to_ms(gap), to_ms(grace)
+    gap_ms = to_ms(gap)
+    grace_ms = to_ms(grace)
     kept_ms = _retention(retention, gap_ms + grace_ms, "gap + grace")
     return SessionWindow(gap_ms, grace_ms, kept_ms, time_per_key)
 

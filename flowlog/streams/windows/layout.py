@@ -55,7 +55,8 @@ _FAILING_FORMATS: Final = ("json", "agg", "int", "float", "str")
 
 def window_layout(window: WindowKind, state_format: str = "") -> StoreLayout:
     """The layout of a table with such windows, and with states of this format."""
-    emitted, retention = _emitted_form(window), _retention(window)
+    emitted = _emitted_form(window)
+    retention = _retention(window)
     if isinstance(window, SpanWindow):
         owner = KeyAfter(SPAN_BYTES)
         changelog = KeyForm(span_changelog_key_of_store, span_store_key_of_changelog)
@@ -107,7 +108,8 @@ def rows_layout(window: WindowKind | None) -> StoreLayout:
     """The layout of a table with a row for each key. Pass `window` if they are keys of windows."""
     if window is None:
         return row_per_key(Expiry.NEVER)
-    to_store, time_of = _emitted_form(window).to_store, _retention(window).time_of
+    to_store = _emitted_form(window).to_store
+    time_of = _retention(window).time_of
     return row_per_key(Retention(window.retention_ms, lambda key: time_of(to_store(key))))
 
 

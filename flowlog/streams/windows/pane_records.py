@@ -28,7 +28,8 @@ class PaneRecords:
 
     def __init__(self, panes: Panes, delay_ms: int) -> None:
         """`delay_ms`: how far the table's time may be behind that of its records."""
-        self._panes, self._open_ms = panes, panes.window.wait_ms + delay_ms
+        self._panes = panes
+        self._open_ms = panes.window.wait_ms + delay_ms
         self._rows: defaultdict[bytes, dict[bytes, Entry]] = defaultdict(dict)
         """By the prefix of a pane or the start of an open window, and then by key."""
         self._own_starts: set[bytes] = set()
@@ -45,7 +46,8 @@ class PaneRecords:
             return
         is_pane = row_key.startswith(NEW_ROWS)
         size_bytes = PREFIX_BYTES if is_pane else START_BYTES
-        prefix, record_key = row_key[:size_bytes], row_key[size_bytes:]
+        prefix = row_key[:size_bytes]
+        record_key = row_key[size_bytes:]
         if value is None:
             self._rows[prefix].pop(record_key, None)
             if not self._rows[prefix]:
@@ -87,16 +89,15 @@ class PaneRecords:
                 changed.update(
                     (window_key, timestamp_ms) for window_key in keys if window_key >= self._cursor
                 )
-        self._windows, self._changed_panes = {}, {}
+        self._windows = {}
+        self._changed_panes = {}
         return merged + [
             self._merge(window_key, changed[window_key]) for window_key in sorted(changed)
         ]
 
     def _merge(self, window_key: bytes, timestamp_ms: int) -> ChangelogRow:
-        prefixes, key = (
-            [window_key[:START_BYTES], *self._panes.of_window(start_of(window_key))],
-            window_key[START_BYTES:],
-        )
+        prefixes = [window_key[:START_BYTES], *self._panes.of_window(start_of(window_key))]
+        key = window_key[START_BYTES:]
         parts = [[rows[key]] for prefix in prefixes if key in (rows := self._rows.get(prefix, {}))]
         for entry in self._panes.merge_page(parts, 2)[0]:
             return (

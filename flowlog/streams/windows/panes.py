@@ -90,8 +90,11 @@ class Panes:
 
     def of_window(self, start_ms: int) -> list[bytes]:
         """The prefixes of the fewest panes that make up a window, in the order of time."""
-        prefixes, end_ms, widths = [], start_ms + self.window.size_ms, self.widths_ms
-        level, top = 0, len(widths) - 1
+        prefixes = []
+        end_ms = start_ms + self.window.size_ms
+        widths = self.widths_ms
+        level = 0
+        top = len(widths) - 1
         while start_ms < end_ms:
             while level < top and start_ms % widths[level + 1] == 0:
                 level += 1
@@ -127,7 +130,8 @@ class Panes:
         """
         last = min((part[-1].key for part in parts if len(part) >= limit), default=None)
         merged: dict[bytes, Entry] = {}
-        init, merge = self.init, self.merge
+        init = self.init
+        merge = self.merge
         for part in parts:
             for part_entry in part:
                 if last is not None and part_entry.key > last:
@@ -143,7 +147,8 @@ class Panes:
 
     def give_up_some(self, store: StoreReader, limit: int) -> Flushed:
         """One step from a store with panes to one without: merge windows, then delete the panes."""
-        flushed, cursor = Flushed(), read_cursor(store) or b""
+        flushed = Flushed()
+        cursor = read_cursor(store) or b""
         for row_key, stored in islice(MergedWindows(store, self).scan(cursor, NEW_ROWS), limit):
             timestamp_ms, state = unpack_value(stored)
             add_row(flushed, row_key, state, timestamp_ms)
@@ -164,8 +169,10 @@ class MergedWindows:
     def __init__(
         self, store: StoreReader, panes: Panes, from_key: bytes = b"", to_key: bytes | None = None
     ) -> None:
-        self._store, self._panes = store, panes
-        self._from_key, self._to_key = from_key, to_key
+        self._store = store
+        self._panes = panes
+        self._from_key = from_key
+        self._to_key = to_key
         self._cursor = read_cursor(store) or NEW_ROWS
         self._first_pages: dict[bytes, list[Entry]] = {}
         """Of the panes that the last window had; the next one shares most of them."""
@@ -180,7 +187,8 @@ class MergedWindows:
         end = NEW_ROWS if end is None else min(end, NEW_ROWS)
         if begin < min(end, self._cursor):
             yield from self._store.scan(begin, min(end, self._cursor))
-        begin, encode = max(begin, self._cursor), self._panes.encode
+        begin = max(begin, self._cursor)
+        encode = self._panes.encode
         if begin >= end:
             return
         for start_ms in self._starts(start_of(begin)):

@@ -42,7 +42,8 @@ class SessionLog:
     """
 
     def __init__(self, wait_ms: int, store: Store) -> None:
-        self._wait_ms, self._store = wait_ms, store
+        self._wait_ms = wait_ms
+        self._store = store
         first = next(store.scan(NEW_ROWS, HIDDEN_BEGIN), None)
         self.has_rows = first is not None
         self.is_misread = first is not None and len(first[1]) > TIMESTAMP_BYTES
@@ -74,11 +75,13 @@ class SessionLog:
         deleted: dict[bytes, tuple[int, bytes]] = {}
         for number, name in names.items():
             row_key, stored = flushed.changes[number]
-            end, known = row_key[:START_BYTES], ends.get(name)
+            end = row_key[:START_BYTES]
+            known = ends.get(name)
             if known not in (end, None):
                 continue  # Another session with the same start has the name.
             if known and (stored is None or not is_allowed):
-                ends[name], deleted[name] = None, (number, end)
+                ends[name] = None
+                deleted[name] = (number, end)
                 records[number] = span_changelog_key_of_store(name), None, int.from_bytes(end)
                 if stored is not None:
                     records.append(flushed.changelog[number])
@@ -88,7 +91,8 @@ class SessionLog:
                     records[place] = None
                 value = UNREADABLE + (known or _NO_END) + stored[TIMESTAMP_BYTES:]
                 records[number] = span_changelog_key_of_store(name), value, int.from_bytes(end)
-                ends[name], self.has_rows = end, True
+                ends[name] = end
+                self.has_rows = True
                 if (start := name[START_BYTES:SPAN_BYTES]) >= self._starts_before:
                     self._starts_before = pack_start(int.from_bytes(start) + 1)
         flushed.changelog[:] = filter(None, records)
@@ -127,7 +131,8 @@ class SessionLog:
         for row_key, stored in rows:
             time_ms, state = unpack_value(stored)
             if row_key < NEW_ROWS and ends.get(name := _name_of(row_key)) == row_key[:START_BYTES]:
-                value, end_ms = UNREADABLE + _NO_END + state, int.from_bytes(row_key[:START_BYTES])
+                value = UNREADABLE + _NO_END + state
+                end_ms = int.from_bytes(row_key[:START_BYTES])
                 records.append((span_changelog_key_of_store(name), value, end_ms))
             elif not row_key.startswith(NEW_ROWS):
                 records.append((span_changelog_key_of_store(row_key), state, time_ms))
@@ -171,7 +176,8 @@ class SessionRecords:
         name, value, end_ms = record
         if name is None or name[-SPAN_BYTES:-START_BYTES] != NEW_ROWS:
             return [record]
-        ends, (key, start) = self._ends[partition], (name[:-SPAN_BYTES], name[-START_BYTES:])
+        ends = self._ends[partition]
+        key, start = (name[:-SPAN_BYTES], name[-START_BYTES:])
         if value is None:
             return [(key + pack_start(ends.pop(name, end_ms)) + start, None, end_ms)]
         before_ms = ends.pop(name, _HEAD.unpack_from(value)[1])

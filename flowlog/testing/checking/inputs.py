@@ -84,7 +84,8 @@ class Inputs:
 
     def advance(self, duration: Duration) -> None:
         """Advance the wall clock, which otherwise stands still."""
-        nodes, now_ms = (node for _, node in self._topology.stores()), self._now_ms
+        nodes = (node for _, node in self._topology.stores())
+        now_ms = self._now_ms
         for at_ms in clock_stops(nodes, start_ms=now_ms, end_ms=now_ms + to_ms(duration)):
             self._steps.append(Advance(at_ms - self._now_ms))
             self._now_ms = at_ms
@@ -150,7 +151,8 @@ def by_time(steps: Sequence[Send | Advance]) -> list[Send | Advance]:
 
 
 def _event_time_ms(send: Send) -> int:
-    topic, (_, value, timestamp_ms, *_) = send.topic, send.row
+    topic = send.topic
+    _, value, timestamp_ms, *_ = send.row
     with suppress(Exception):  # The app reports a record that it cannot read.
         if topic.timestamp_of is not None and value is not None:
             return topic.timestamp_of(topic.value_serde.decode(value))

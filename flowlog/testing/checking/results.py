@@ -131,7 +131,8 @@ class Difference:
 def differences(first: Results, second: Results) -> Iterator[Difference]:
     """The places in which two runs differ, with those of tables first."""
     for place in sorted({**first, **second}, key=lambda place: place.kind != "table"):
-        lacking, extra = [], list(second.get(place, ()))
+        lacking = []
+        extra = list(second.get(place, ()))
         for value in first.get(place, ()):
             try:
                 extra.remove(value)

@@ -52,7 +52,8 @@ class _TestedApp:
         self._app = app
         self._topology = app.topology().for_tests(fakes)
         declared = (topic.partitions for topic in self._topology.external_topics)
-        self.name, self.processing = app.name, app.processing
+        self.name = app.name
+        self.processing = app.processing
         self.replication_factor = None
         self.partitions = partitions or app.partitions or next(filter(None, declared), PARTITIONS)
 
@@ -115,7 +116,9 @@ class Runs:
             self.variables.switch(None)
 
     def _drive(self, simulation: WorkerSimulation, clock: _StillClock, kind: Kind) -> None:
-        rng, cluster, turns = simulation.random, simulation.cluster, count()
+        rng = simulation.random
+        cluster = simulation.cluster
+        turns = count()
         for step in self._steps:
             if isinstance(step, Send) and step.topic.name not in cluster.topics:
                 cluster.create_topic(step.topic.name, self._app.partitions)
@@ -154,7 +157,8 @@ def _partition(simulation: WorkerSimulation, send: Send, turns: count[int]) -> i
 
     Records without a key take turns of their own, so that all runs place them alike.
     """
-    topic, (key, value, *_) = send.topic, send.row
+    topic = send.topic
+    key, value, *_ = send.row
     partition_count = len(simulation.cluster.topics[topic.name])
     if send.partition is not None:
         if not 0 <= send.partition < partition_count:

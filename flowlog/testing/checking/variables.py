@@ -117,7 +117,8 @@ def _is_users(module: dict[str, Any], file: str) -> bool:
 def _named_by(function: FunctionType) -> Iterator[_Variable]:
     code = function.__code__
     yield from map(_Variable, code.co_freevars, function.__closure__ or ())
-    names, homes = [*_names(code)], [function.__globals__]
+    names = [*_names(code)]
+    homes = [function.__globals__]
     for module in map(function.__globals__.get, names):
         file = getattr(module, "__file__", None) if isinstance(module, ModuleType) else None
         if file and _is_users(vars(module), file):  # as in `state.seen`

@@ -93,7 +93,8 @@ def check_source(
     source = source if isinstance(source, io.Source) else FunctionSource(source, {})
     app = App("check", partitions=PARTITIONS)
     decode = app.source(_TOPIC, TrappedSource(source)).value_serde.decode
-    run, arrived = _Run(records, kills, seed, timeout), list[int]()
+    run = _Run(records, kills, seed, timeout)
+    arrived = list[int]()
     with run.rig(app, target, on_http) as (rig, stack):
         run.suffer(rig, feed, has_target=target is not None)
         cluster = Cluster(ClientSettings(rig.broker.bootstrap))
@@ -196,7 +197,8 @@ class _Run:
         """
         if not 0 <= kills < records:
             raise ConfigError(f"kills={kills}, records={records}", hint="more records than kills")
-        self.records, self.kills = records, kills
+        self.records = records
+        self.kills = kills
         self._seed = random.randrange(1 << 32) if seed is None else seed
         self.rng = random.Random(self._seed)
         self._timeout_s = to_ms(timeout) / 1000
@@ -225,7 +227,8 @@ class _Run:
 
     def suffer(self, rig: Rig, feed: Callable[[range], object], *, has_target: bool) -> None:
         """Feed all records. The last portion has no fault, so it shows that the connector goes on."""
-        count, rng = self.kills + 1, self.rng
+        count = self.kills + 1
+        rng = self.rng
         portions = [
             range(self.records * index // count, self.records * (index + 1) // count)
             for index in range(count)
@@ -248,11 +251,14 @@ class _Run:
         self, rig: Rig, read: Callable[[], Iterable[int]], expected: Collection[int], guarantee: str
     ) -> ConnectorReport:
         """Wait until all has arrived or nothing changes, stop the worker, and compare."""
-        wanted, arrived, changed_s = set(expected), Counter[int](), time.monotonic()
+        wanted = set(expected)
+        arrived = Counter[int]()
+        changed_s = time.monotonic()
         while arrived.keys() != wanted and time.monotonic() - changed_s < rig.timeout_s:
             rig.check()
             time.sleep(_READ_PAUSE_S)
-            before, arrived = arrived, Counter(read())
+            before = arrived
+            arrived = Counter(read())
             if arrived.keys() != before.keys():
                 changed_s = time.monotonic()
         rig.stop(rig.worker)

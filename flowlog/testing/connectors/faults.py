@@ -87,7 +87,9 @@ class Rig:
         """See `ConnectorReport`."""
         self.feeding: Future[object] = Future()
         """The running feed. Its error ends every wait."""
-        self._stack, self._target, self._on_http = stack, target, on_http
+        self._stack = stack
+        self._target = target
+        self._on_http = on_http
         self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flowlog-")))
         (self._folder / "app").write_bytes(pack_app(app, _CLIENTS))
         self.broker = BrokerProcess(self._folder / "broker", _BROKER)
@@ -116,7 +118,8 @@ class Rig:
 
     def freeze(self, moment: Moment, records: int, share: float, feed: Callable[[], None]) -> None:
         """Set the worker's trap, begin to feed it, and wait until it is frozen."""
-        worker, count = self.worker, self.worker.heard[FROZEN]
+        worker = self.worker
+        count = self.worker.heard[FROZEN]
         worker.arm(moment, records, share)
         self.wait(lambda: worker.is_armed or worker.heard[FROZEN] > count, "the worker's start")
         feed()

@@ -191,7 +191,8 @@ def _check_missed_changes(probe: _SourceProbe) -> None:
     error = _error_of(probe.read_until_error)
     _require(isinstance(error, io.MissedChangesError), f"got {error!r}, not a MissedChangesError")
     if probe.source.info.has_snapshot:
-        probe.positions, probe.numbers = {}, []
+        probe.positions = {}
+        probe.numbers = []
         probe.read_until(lambda: SNAPSHOT_POSITION in probe.positions, is_resync=True)
         _require(SNAPSHOT_POSITION in probe.positions, "the snapshot of a resync does not end")
         probe.check()
@@ -210,7 +211,10 @@ class _SourceProbe:
         number: Callable[[Any], int],
         timeout_s: float,
     ) -> None:
-        self.source, self._feed, self._number, self._timeout_s = source, feed, number, timeout_s
+        self.source = source
+        self._feed = feed
+        self._number = number
+        self._timeout_s = timeout_s
         self._serde = App("check").source("numbers", source).value_serde
         self.positions: dict[str, Any] = {}
         self.numbers: list[int] = []
@@ -223,7 +227,8 @@ class _SourceProbe:
         )
 
     def feed_and_read(self, in_between: Callable[[], object] = tuple) -> None:
-        first, self._fed_count = self._fed_count, self._fed_count + 4
+        first = self._fed_count
+        self._fed_count += 4
         self._feed(range(first, first + 2))
         in_between()
         self._feed(range(first + 2, self._fed_count))
@@ -280,7 +285,8 @@ class _SinkProbe:
     """
 
     def __init__(self, sink: io.Sink, read: Callable[[], Iterable[int]], *, is_table: bool) -> None:
-        self._sink, self._read = sink, read
+        self._sink = sink
+        self._read = read
         self.run = io.SinkRun(
             id="check/rules/",
             topic="numbers",
@@ -301,7 +307,8 @@ class _SinkProbe:
 
         An empty batch passes one offset, as for a bad row. A replay writes that offset.
         """
-        size, now_ms = self._sink.info.batch_records, time.time_ns() // 1_000_000
+        size = self._sink.info.batch_records
+        now_ms = time.time_ns() // 1_000_000
         with self._sink.open(self.run) as writer:
             writer.stored_offsets()
             for start in range(0, len(pairs) or 1, size):

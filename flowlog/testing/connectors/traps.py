@@ -44,7 +44,8 @@ class Trap:
     def arm(self, moment: Moment, records: int, share: float) -> None:
         """Freeze at the write that takes more than so many records. `share`: how far into it."""
         with self._lock:
-            self._records_left, self._armed = records, (moment, share)
+            self._records_left = records
+            self._armed = (moment, share)
 
     def begin(self, record_count: int) -> Callable[[], None]:
         """Note that a write begins. Returns what to call when it has succeeded."""

@@ -89,12 +89,14 @@ class Rows:
 
         The function also takes the record's key if `needs_key` is true.
         """
-        values, where = self.read(exprs), all_of(self.conditions)
+        values = self.read(exprs)
+        where = all_of(self.conditions)
         if self.key is None or not self.needs_key(exprs):
             return make(values, self.inputs, where=where, as_pair=len(self.inputs) > 1)
         # The key comes first, so that it hides a field of the same name.
         inputs = TupleInput([self.key.column], is_bare=True), *self.inputs
-        function, read = make(values, inputs, where=where), self.key.read
+        function = make(values, inputs, where=where)
+        read = self.key.read
         return lambda value, key: function(read(key), value)
 
 
@@ -137,7 +139,8 @@ def _with_failures(exprs: Sequence[Expr], origins: Sequence[Expr]) -> Serde[Any]
     failures = [index for index, expr in enumerate(exprs) if _is_failure(expr)]
     others = [index for index in range(len(exprs)) if index not in failures]
     short = serde_of([exprs[index] for index in others], [origins[index] for index in others])
-    whole, to_json = row_serde([expr.type for expr in exprs]), short.to_json
+    whole = row_serde([expr.type for expr in exprs])
+    to_json = short.to_json
     assert to_json is not None
 
     def shortened(row: Any) -> tuple[Any, ...]:
@@ -163,7 +166,9 @@ class Builder:
     """The builder that adds the steps of one view to the app."""
 
     def __init__(self, app: AppCore, view: str, *, keep_streams: bool, has_grace: bool) -> None:
-        self.app, self.view, self.has_grace = app, view, has_grace
+        self.app = app
+        self.view = view
+        self.has_grace = has_grace
         self.bounds: dict[Node, str] = {}
         """For each store, what it keeps. The text follows the word "keeps"."""
         self.needs: dict[Node, RecordNeeds] = {}
@@ -220,7 +225,8 @@ class Builder:
         serde: Serde[Any] | None = None,
     ) -> MapNode:
         """A stream of these expressions, as tuples by default. The rows must only grow."""
-        parent, call = rows.node, rows.function(exprs, make)
+        parent = rows.node
+        call = rows.function(exprs, make)
         if isinstance(parent, ChangesNode):
             parent = row_steps.added_rows(parent, name=self.name("added"))
         takes_key = rows.needs_key(exprs)

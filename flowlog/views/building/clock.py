@@ -27,7 +27,8 @@ _ADD_AN_END = (
 def _(plan: Clocked, builder: Builder) -> Rows:
     for expr in plan.expressions:
         check_pace(expr)
-    rows, name = rows_of(plan.input, builder), builder.name("clock")
+    rows = rows_of(plan.input, builder)
+    name = builder.name("clock")
     values = [*plan.input.columns, *(expr for _, expr in plan.outputs)]
     changes = RowChanges(plan.input.columns, all_of(plan.conditions), values)
     step = row_steps.clock_rows(

@@ -129,7 +129,8 @@ def group_records(
     if rows.form == "changes" or rows.needs_key(needed):
         columns = _read_by(plan, needed)
         rows = tuples(builder.records(rows, columns), columns)
-    parent, [source] = rows.node, rows.inputs
+    parent = rows.node
+    [source] = rows.inputs
     if (condition := all_of(rows.conditions)) is not None:
         parent = FilterNode(
             name=builder.name("where"),
@@ -139,7 +140,8 @@ def group_records(
         )
         rows.node.add(parent)
     if by_key:
-        serde, read = parent.key_serde or STR, by_key.read
+        serde = parent.key_serde or STR
+        read = by_key.read
         serde = replace(serde, key_names=tuple(key_names) or None)
         return _Grouped(parent, rows, serde, lambda data: (read(serde.decode(data)),), True)
     table_key = TableKey([column.type for column, _ in plan.groups])
@@ -163,7 +165,8 @@ def _group_changes(
     """
     key = TableKey([column.type for column, _ in plan.groups])
     groups = [expr for _, expr in plan.groups]
-    serde, table = key.serde(key_names), rows.node
+    serde = key.serde(key_names)
+    table = rows.node
     if (
         rows.form == "table"
         and isinstance(table, StoreNode)
@@ -210,7 +213,8 @@ def _ready(
     }
     inputs = TupleInput([column for column, _ in plan.groups]), aggregates.output
     finish = shown.make([inlined(value, results) for value in shown.values], inputs)
-    kept, read_key = ready.result, grouped.read_key
+    kept = ready.result
+    read_key = grouped.read_key
 
     def result(state: Any) -> Any:
         group = kept(state)

@@ -106,7 +106,8 @@ class TableKey:
 
 def _or_null_serde(kind: SqlType) -> Serde[Any]:
     """The serde that writes a key as JSON, and NULL as the JSON text of `NULL_KEY`."""
-    single, null = key_serde_for(GenericAlias(tuple, (python_type(kind),))), b'"\\\\N"'
+    single = key_serde_for(GenericAlias(tuple, (python_type(kind),)))
+    null = b'"\\\\N"'
     return Serde(
         f"{kind.text()} or null",
         Any,

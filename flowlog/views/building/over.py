@@ -43,7 +43,8 @@ def _(plan: Over, builder: Builder) -> Rows:
         earlier = [
             replace(or_null(column), table=f"earlier {column.table}") for column in source.columns
         ]
-        node, bound = ordered.lag(size), f"the last {size} of each partition's rows"
+        node = ordered.lag(size)
+        bound = f"the last {size} of each partition's rows"
         inputs = source, TupleInput(earlier, may_be_none=True)
         values = [_lagged(plan, lag, inputs[1]) for lag in calls]
         builder.keeps(node, bound, plan)
@@ -72,7 +73,8 @@ def _in_one_tuple(plan: Over, builder: Builder, pairs: Rows) -> Rows:
 
 def _sorted(plan: Over, builder: Builder) -> Rows:
     """The input by partition and in order. Functions with the same PARTITION BY and ORDER BY share that."""
-    below, timing = plan.input, plan.timing
+    below = plan.input
+    timing = plan.timing
     rows = rows_of(below, builder)
     if isinstance(below, Over) and (below.partition, below.order) == (plan.partition, plan.order):
         return rows

@@ -36,10 +36,12 @@ class Ranking(OverFunction):
 
     def __init__(self, name: str, limit: int | None) -> None:
         self._limit = limit
-        self._has_ties, self._counts_ties = name != "row_number", name == "rank"
+        self._has_ties = name != "row_number"
+        self._counts_ties = name == "rank"
 
     def forward(self, state: Any, row: Any, *, is_peer: bool) -> Any:
-        (count, rank), is_tied = state or (0, 0), is_peer and self._has_ties
+        count, rank = state or (0, 0)
+        is_tied = is_peer and self._has_ties
         if (self._counts_ties or not is_tied) and (self._limit is None or count <= self._limit):
             count += 1
         return [count, rank if is_tied else count]
@@ -57,7 +59,8 @@ class Aggregating:
     fields: Sequence[str]
 
     def added(self, state: bytes | None, rows: Iterable[Any]) -> bytes:
-        held, update = self._held(state), self.ready.update
+        held = self._held(state)
+        update = self.ready.update
         for row in rows:
             held = update(held, row)
         return self.ready.state_serde.encode(held)
@@ -122,7 +125,8 @@ class _UpToLastPeer(OverFunction):
 
     def __init__(self, fold: Fold, *, is_whole: bool, is_only_peers: bool) -> None:
         self._fold = fold
-        self._is_whole, self._is_only_peers = is_whole, is_only_peers
+        self._is_whole = is_whole
+        self._is_only_peers = is_only_peers
 
     def forward(self, state: Any, row: Any, *, is_peer: bool) -> Any:
         return self._fold.added(None if self._is_only_peers and not is_peer else state, (row,))
@@ -142,8 +146,11 @@ class _InRows(OverFunction):
     """
 
     def __init__(self, fold: Fold, span: Span) -> None:
-        self._fold, self._start, self._end = fold, span.start or 0, span.end or 0
-        self.before, self.after = -min(0, self._start, self._end), max(0, self._start, self._end)
+        self._fold = fold
+        self._start = span.start or 0
+        self._end = span.end or 0
+        self.before = -min(0, self._start, self._end)
+        self.after = max(0, self._start, self._end)
         self.cost = 1 + max(0, self._end - self._start) // _ADDS_PER_ROW
 
     def _with(self, state: Any, rows: Iterable[Placed]) -> Sequence[Any]:

@@ -117,7 +117,8 @@ def _under_same_keys(
 
 def _under_own_keys(builder: Builder, rows: Rows, query: Query, row: RowType) -> StoreNode:
     """Add a result table that is keyed by the plan's key columns."""
-    plan, name = query.plan, builder.view
+    plan = query.plan
+    name = builder.view
     columns = {ref(column): column for column in plan.columns}
     parts = [columns[key_ref] for key_ref in plan.key or ()]
     key = TableKey([column.type for column in parts])

@@ -56,7 +56,8 @@ def rows_of(plan: Plan, builder: Builder) -> Rows:
 def _(plan: Scan, builder: Builder) -> Rows:
     source = plan.source
     key = RecordKey(Column(KEY, source.types[KEY], plan.label), source.record_key.read)
-    node, time = source.node(), source.time_column
+    node = source.node()
+    time = source.time_column
     if source.is_time_guessed and plan.time_column:
         node = with_checked_times(source, builder.name("time"))
     # The steps go by the records' timestamps, so the expressions must read that field as `ts=` does.
@@ -90,7 +91,8 @@ def _(plan: Aggregate, builder: Builder) -> Rows:
 
 @build.register
 def _(plan: Union, builder: Builder) -> Rows:
-    name, serde = builder.name("union"), serde_of(plan.results)
+    name = builder.name("union")
+    serde = serde_of(plan.results)
     branches: list[tuple[Rows, Sequence[Expr]]]
     if _is_long_chain(plan):
         branches = [(rows, plan.results) for rows in _all_branches(plan, builder)]
@@ -193,8 +195,10 @@ def _is_plain_stream(plan: Plan) -> bool:
 @build.register
 def _(plan: Top, builder: Builder) -> Rows:
     assert plan.size is not None, "the rewrites refuse that"
-    rows, source = rows_of(plan.input, builder), TupleInput(plan.input.columns)
-    changes, name = builder.changes(rows, source.columns), builder.name("top")
+    rows = rows_of(plan.input, builder)
+    source = TupleInput(plan.input.columns)
+    changes = builder.changes(rows, source.columns)
+    name = builder.name("top")
     keyed = keyed_by(changes, plan.partition, source, name)
     rules = TopRules(plan.size, is_numbered=plan.rank is not None)
     top = row_steps.top_rows(keyed, compile_order(plan.order, source), rules, name=name)
@@ -233,7 +237,8 @@ def keyed_by(
         keyed.key_fields = key_fields(values)
         keyed.key_columns = key_columns(values, source.columns, spells_null=table_key.has_nulls)
         return keyed
-    key_of, encode = compile_key(values, source), serde_of(values).encode
+    key_of = compile_key(values, source)
+    encode = serde_of(values).encode
 
     def key(row: Any) -> bytes | None:
         key_values = key_of(row)

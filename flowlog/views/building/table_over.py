@@ -85,7 +85,8 @@ class _Functions:
     """
 
     def __init__(self, source: TupleInput, computed: dict[Expr, Column]) -> None:
-        self._source, self._computed = source, computed
+        self._source = source
+        self._computed = computed
         self.all: list[OverFunction] = []
         self.aggregates: list[Aggregating] = []
         self.columns: list[Column] = []
@@ -111,7 +112,8 @@ class _Functions:
                     "nth_value() cannot have a frame with a start and no end", hint="use lead()"
                 )
             pick = replace(pick, place=None if pick.place else 1)
-        (value, default), table = over_call.call.args, f"over {len(self.all)}"
+        value, default = over_call.call.args
+        table = f"over {len(self.all)}"
         read = compile_value(self._computed.get(value, value), self._source)
         self.all.append(framed(Picking(pick, read, row_serde([value.type])), span))
         is_found = Column("is_found", BOOLEAN, table)

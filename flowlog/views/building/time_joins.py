@@ -74,7 +74,8 @@ def _(plan: IntervalJoin, builder: Builder) -> Rows:
 
 @build.register
 def _(plan: AsOf, builder: Builder) -> Rows:
-    name, timing = builder.name("join"), plan.timing
+    name = builder.name("join")
+    timing = plan.timing
     sides = _sides(plan, builder, name)
     left, right = sides.nodes
     table = add_latest_by_time(builder.app, Stream(builder.app, right), f"{name}-latest", None)
@@ -86,7 +87,8 @@ def _(plan: AsOf, builder: Builder) -> Rows:
     )
     connect_join(node, left)
     table.add(node)
-    grace, history = duration_text(timing.grace_ms), duration_text(timing.history_ms)
+    grace = duration_text(timing.grace_ms)
+    history = duration_text(timing.history_ms)
     builder.keeps(table, "the latest right record of each key", plan)
     bound = f"each left record for {grace}, and each key's right ones of its last {history}, and one more"
     builder.keeps(node, bound, plan)
@@ -105,7 +107,8 @@ def _in_values(plan: TimeJoin, sides: _Sides) -> list[Column]:
 
 
 def _fields(plan: TimeJoin, builder: Builder, name: str, sides: _Sides) -> dict[str, Any]:
-    columns, how = _in_values(plan, sides), plan.join.how
+    columns = _in_values(plan, sides)
+    how = plan.join.how
     where = all_of(
         [inlined(condition, sides.values) for condition in plan.join.conditions if how == "inner"]
     )
@@ -135,10 +138,13 @@ def _at_time(pair: Callable[[Any, Any], Any], place: int) -> Callable[[Any, Any]
 
 def _sides(plan: TimeJoin, builder: Builder, name: str) -> _Sides:
     """Add the steps that filter and key both inputs of a join."""
-    join, both = plan.join, [rows_of(side, builder) for side in plan.inputs]
+    join = plan.join
+    both = [rows_of(side, builder) for side in plan.inputs]
     key = _shared_key(plan, both)
     in_key = refs(join.equal[0]) if key else set()
-    nodes, inputs, values = [], [], dict[Ref, Expr]()
+    nodes = []
+    inputs = []
+    values = dict[Ref, Expr]()
     plain_key = _plain_key(join)
     for index, (side, rows) in enumerate(zip(plan.inputs, both, strict=True)):
         keys = [pair[index] for pair in join.equal]
@@ -183,7 +189,8 @@ def _sides(plan: TimeJoin, builder: Builder, name: str) -> _Sides:
 
 def _shared_key(plan: TimeJoin, both: Sequence[Rows]) -> RecordKey | None:
     """The records' own key, if an inner join pairs them by that alone and needs no repartition."""
-    join, (left, right) = plan.join, both
+    join = plan.join
+    left, right = both
     if join.how != "inner" or len(join.equal) != 1 or refs(join.equal[0]) & refs(join.conditions):
         return None
     for rows, value in zip(both, join.equal[0], strict=True):

@@ -19,7 +19,8 @@ from .steps import build, rows_of
 
 @build.register
 def _(plan: Unnested, builder: Builder) -> Rows:
-    rows, exprs = rows_of(plan.input, builder), [*plan.columns[:-1], plan.items]
+    rows = rows_of(plan.input, builder)
+    exprs = [*plan.columns[:-1], plan.items]
     if plan.only_grows:
         return _records(builder, builder.records(rows, exprs), plan, _each_item)
     serde = serde_of(plan.columns)

@@ -49,12 +49,14 @@ class RowType:
         """
         if declared is None:
             return cls(_dict_serde(query.names, query.columns), query.columns, query.names)
-        serde, fields = serde_for(declared), _fields(query, declared)
+        serde = serde_for(declared)
+        fields = _fields(query, declared)
         values = [_fitted(*pair) for pair in zip(query.columns, fields, strict=True)]
         if _takes_sql_values(declared):
             return cls(serde, values, [field.attribute for field in fields], declared)
         names = [field.name for field in fields]
-        encode, decode = _dict_serde(names, values).encode, serde.decode
+        encode = _dict_serde(names, values).encode
+        decode = serde.decode
         return cls(serde, values, names, convert=lambda row: decode(encode(row)))
 
     def make(self, values: Sequence[Expr], inputs: Any, **options: Any) -> Callable[..., Any]:
@@ -95,7 +97,8 @@ def _fields(query: Query, declared: Any) -> list[DeclaredColumn]:
 
 
 def _fitted(value: Expr, field: DeclaredColumn) -> Expr:
-    given, wanted = value.type, field.type
+    given = value.type
+    wanted = field.type
     if given.nullable and not wanted.nullable:
         raise UnsupportedSqlError(
             f"{field.name} may be NULL, which its field does not allow",

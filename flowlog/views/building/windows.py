@@ -65,13 +65,17 @@ class _Folded:
 
 @build.register
 def _(plan: Windows, builder: Builder) -> Rows:
-    folded, has_starts = _fold(plan, builder), isinstance(plan.shape, Hops)
-    fold, keys, key_serde = folded.rows.node, folded.keys, folded.key_serde
+    folded = _fold(plan, builder)
+    has_starts = isinstance(plan.shape, Hops)
+    fold = folded.rows.node
+    keys = folded.keys
+    key_serde = folded.key_serde
     row = compile_row(folded.rows.read(plan.columns), folded.rows.inputs)
 
     def closed(results: Any, ctx: Ctx) -> Rec[Any, Any]:
         window = ctx.key
-        key, start_ms = window.key, window.start
+        key = window.key
+        start_ms = window.start
         return Rec(row(keys(key), results, start_ms), key, start_ms if has_starts else None, None)
 
     node = MapNode(
@@ -91,7 +95,9 @@ def add_open_windows(builder: Builder, query: Query, row: RowType) -> Node:
     *above, plan = _down_to_windows(query.plan)
     assert isinstance(plan, Windows), plan
     folded = _fold(plan, builder)
-    rows, keys, fold = folded.rows, folded.keys, folded.rows.node
+    rows = folded.rows
+    keys = folded.keys
+    fold = folded.rows.node
     for node in reversed(above):
         rows = (
             rows.select(node.outputs) if isinstance(node, Project) else rows.where(node.expressions)
@@ -112,7 +118,9 @@ def _down_to_windows(plan: Plan) -> list[Plan]:
 
 
 def _fold(plan: Windows, builder: Builder) -> _Folded:
-    name, timing, window = builder.name("windows"), plan.timing, _window_of(plan)
+    name = builder.name("windows")
+    timing = plan.timing
+    window = _window_of(plan)
     rows = rows_of(plan.input, builder)
     if isinstance(plan.shape, Sessions):
         rows = with_whole_times(rows, [plan.shape.time])
@@ -149,12 +157,14 @@ def _window_of(plan: Windows) -> WindowKind:
 
     A closed window that is passed on is not retained, as no query reads it here.
     """
-    shape, grace_ms = plan.shape, plan.timing.grace_ms
+    shape = plan.shape
+    grace_ms = plan.timing.grace_ms
     grace = to_text(grace_ms)
     if isinstance(shape, Sessions):
         kept: Duration | None = to_text(shape.gap_ms + grace_ms)
         return session(to_text(shape.gap_ms), grace=grace, retention=kept)
-    bucket, size_ms = shape.bucket, _longest_ms(shape)
+    bucket = shape.bucket
+    size_ms = _longest_ms(shape)
     size = to_text(size_ms)
     kept = plan.timing.retention if plan.is_open else to_text(size_ms + grace_ms)
     if bucket.months or bucket.offset_ms:

@@ -53,7 +53,8 @@ class RowChanges:
     def __init__(
         self, columns: Sequence[Column], condition: Expr | None, values: Sequence[Expr]
     ) -> None:
-        self._row, condition = TupleInput(columns), condition or constant(True)
+        self._row = TupleInput(columns)
+        condition = condition or constant(True)
         self._tick = tick_of([condition, *values])
         self._tick_ms = self._tick // MILLISECOND
         self._shown = compile_row(
@@ -78,20 +79,25 @@ class RowChanges:
 
     def next_ms(self, row: Any, now_ms: int) -> int | None:
         operands = [_attempt(read, row) for read in self._readers]
-        number, tick = now_ms // self._tick_ms, self._tick
+        number = now_ms // self._tick_ms
+        tick = self._tick
         now = self._moment(now_ms)
         # The row stays the same for `low` ticks, and perhaps not for `high`.
-        low, high = 0, (_LAST_MOMENT - now) // tick
+        low = 0
+        high = (_LAST_MOMENT - now) // tick
         if self._stays(operands, (now, _LAST_MOMENT)):
             return None
-        count, step = self._guess(operands, now), 1
+        count = self._guess(operands, now)
+        step = 1
         while high - low > 1:
             if not low < count < high:
                 count = (low + high) // 2
             if self._stays(operands, (now, now + tick * count)):
-                low, count = count, count + step
+                low = count
+                count = count + step
             else:
-                high, count = count, count - step
+                high = count
+                count = count - step
             step *= 2
         return (number + high) * self._tick_ms
 
@@ -108,9 +114,11 @@ class RowChanges:
 
     def _guess(self, operands: Operands, now: datetime) -> int:
         """In how many ticks the clock reaches a time of the row. It only shortens the search."""
-        counts, span = [], single(now)
+        counts = []
+        span = single(now)
         for fixed, moving in self._races:
-            goal, reached = fixed(operands, span), moving(operands, span)
+            goal = fixed(operands, span)
+            reached = moving(operands, span)
             if goal and reached and type(goal[0]) is type(reached[0]) not in (object, type(None)):
                 counts.append((goal[0] - reached[0]) // self._tick)
         return max(1, min((count for count in counts if count >= 0), default=1))
@@ -156,8 +164,10 @@ class RowChanges:
         columns = [Column(str(index), arg.type) for index, arg in enumerate(call.args)]
         inputs = [TupleInput([column], is_bare=True) for column in columns]
         function = compile_value(call.function.of(columns, call.type), inputs)
-        args, rule = list(map(self._ranged, call.args)), rule_of(call)
-        is_strict, moves = not call.function.takes_nulls, list(map(reads_clock, call.args))
+        args = list(map(self._ranged, call.args))
+        rule = rule_of(call)
+        is_strict = not call.function.takes_nulls
+        moves = list(map(reads_clock, call.args))
         compares = is_call(call, *ORDERINGS, "=")
         if compares and call.args[0].type.kind in (*MOMENTS, "interval") and not all(moves):
             self._races.append((args[moves.index(False)], args[moves.index(True)]))
@@ -212,7 +222,8 @@ def _logic(parts: Sequence[Ranged], *, decides: bool, as_test: bool) -> Ranged:
     """AND or OR. `decides`: the value of a part that is also that of the whole."""
 
     def ranged(operands: Operands, span: Range) -> Range | None:
-        is_known, rest = True, single(not decides)
+        is_known = True
+        rest = single(not decides)
         for part in parts:
             truth = part(operands, span)
             if truth is None or truth[0] is not truth[1]:

@@ -46,7 +46,8 @@ _DAY: Final = timedelta(days=1)
 
 def rule_of(call: Call) -> Rule | None:
     """The rule that bounds a call's result; None if the result is known only for single values."""
-    name, kinds = call.name, [arg.type.kind for arg in call.args]
+    name = call.name
+    kinds = [arg.type.kind for arg in call.args]
     if call.function.is_python:
         return None
     if name in _EQUALITIES:

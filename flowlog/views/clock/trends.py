@@ -88,7 +88,8 @@ def _too_fast(expr: Expr) -> UnsupportedSqlError:
 def final_truth(condition: Expr) -> bool | None:
     """The value at which a condition settles as time passes, apart from NULL; None if unknown."""
     if is_call(condition, "and", "or"):
-        parts, decides = set(map(final_truth, condition.args)), condition.name == "or"
+        parts = set(map(final_truth, condition.args))
+        decides = condition.name == "or"
         if decides in parts:
             return decides
         return None if None in parts else not decides

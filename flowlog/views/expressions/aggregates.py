@@ -110,7 +110,8 @@ def bind_aggregate(
         may_be_empty: there is a result for no rows too, as without GROUP BY.
     """
     try:
-        inner, where = node, None
+        inner = node
+        where = None
         if type(node).__name__ == "Filter":
             inner, clause = parts_of(node, "this expression")
             where = bind_condition(clause.this, resolve, functions)
@@ -173,7 +174,8 @@ def _name_and_arguments(node: Node) -> tuple[str, list[Node], list[Node]]:
         raise UnsupportedSqlError(
             f"views have no aggregate {shown}", hint=f"use {known}, or app.table with fl.agg"
         )
-    kind, order = type(node).__name__, []
+    kind = type(node).__name__
+    order = []
     parts = parts_of(node, _PARTS.get(kind, "this"))[kind == "Anonymous" :]
     if name in _IN_ORDER and parts and type(parts[0]).__name__ == "Order":
         parts[0], *order = parts_of(parts[0], "this expressions")
@@ -210,7 +212,8 @@ def _within_group(node: Node) -> tuple[str, list[Node], list[Node]]:
 
 
 def _in_order(name: str, args: list[Expr], order: list[SortKey], nulls: Any) -> Call:
-    plain, is_distinct = name.removesuffix(" distinct"), name.endswith("distinct")
+    plain = name.removesuffix(" distinct")
+    is_distinct = name.endswith("distinct")
     if not order:
         given = "name, ', '" if plain == "string_agg" else "name"
         raise UnsupportedSqlError(
@@ -342,7 +345,9 @@ class _Planner:
 
     def result(self, called: Expr) -> Expr:
         assert isinstance(called, Call), called
-        name, kind, args = called.name, called.type, called.args
+        name = called.name
+        kind = called.type
+        args = called.args
         if name == "count":
             return self.count(args[0] if args else None)
         value = args[0]
@@ -417,7 +422,8 @@ class _Planner:
             _computed(f"pair {code}", code.replace("y", "{0}").replace("x", "{1}"), HUGEINT, y, x)
             for code in ("y", "x", "y * y", "x * x", "y * x")
         ]
-        count, sums = self.count(terms[0]), (self._keep("sum", term, HUGEINT) for term in terms)
+        count = self.count(terms[0])
+        sums = (self._keep("sum", term, HUGEINT) for term in terms)
         measure = _computed(name, partial(_related, name, y_unit, x_unit), DOUBLE, count, *sums)
         return call("case", call(">", count, constant(int(name.endswith("_samp")))), measure)
 
@@ -439,14 +445,14 @@ class _Planner:
         return _computed("value", unpack, value.type, self._keep(name, entry, BLOB.or_null()))
 
     def _summarized(self, called: Call, summary: summaries.Summary) -> Expr:
-        value, kind, serde = called.args[0], called.type, row_serde([called.type])
+        value = called.args[0]
+        kind = called.type
+        serde = row_serde([called.type])
         pack, unpack = _entry_codec(value.type)
 
         def summarize(entries: list[tuple[bytes, int]]) -> bytes | None:
-            values, counts = (
-                [unpack(packed) for packed, _ in entries],
-                [count for _, count in entries],
-            )
+            values = [unpack(packed) for packed, _ in entries]
+            counts = [count for _, count in entries]
             return serde.encode((summary.compute(values, counts),)) if entries else None
 
         entry = _computed(
@@ -517,7 +523,8 @@ def _as_integer(value: Expr) -> tuple[Expr, int]:
         return value, 1
     if value.type.is_floating:
         return _computed("units", _float_units, HUGEINT, value), _FLOAT_UNIT
-    scale, scaleb = _scale_of(value.type), numbers.EXACT.scaleb
+    scale = _scale_of(value.type)
+    scaleb = numbers.EXACT.scaleb
     return _computed("units", lambda x: int(scaleb(x, scale)), HUGEINT, value), 10**scale
 
 
@@ -533,7 +540,8 @@ def _fitter(kind: SqlType) -> Callable[[Decimal], Any]:
 
 
 def _as_decimal(total: Expr, kind: SqlType) -> Expr:
-    scale, fit = _scale_of(kind), _fitter(kind)
+    scale = _scale_of(kind)
+    fit = _fitter(kind)
     return _computed(
         "decimal", lambda n: fit(Decimal(n).scaleb(-scale, numbers.EXACT)), kind, total
     )
@@ -554,7 +562,9 @@ def _spread(name: str, unit: int) -> Callable[[int, int, int], float]:
 def _related(name: str, y_unit: int, x_unit: int, count: int, *sums: int) -> float:
     """A measure of how y goes with x, from the sums of y, x, their squares and their product."""
     y, x, yy, xx, yx = sums
-    yy, xx, yx = count * yy - y * y, count * xx - x * x, count * yx - y * x
+    yy = count * yy - y * y
+    xx = count * xx - x * x
+    yx = count * yx - y * x
     try:
         if name == "corr":
             return sqrt(yx * yx / (yy * xx)) * (-1 if yx < 0 else 1) if yy and xx else nan

@@ -308,7 +308,8 @@ class _Writer:
         return None
 
     def _attribute(self, whole: _Value, column: DeclaredColumn) -> _Value:
-        name, nullable = column.attribute, column.type.nullable
+        name = column.attribute
+        nullable = column.type.nullable
         if not name:
             return _Value(whole.code, whole.nullable or nullable)
         if column.by_key:
@@ -342,16 +343,19 @@ class _Writer:
         return f"({name} := {value.code})", name
 
     def _call(self, call: Call) -> _Value:
-        function, args = call.function, list(map(self.value, call.args))
+        function = call.function
+        args = list(map(self.value, call.args))
         if isinstance(function.code, str):
             template = function.code
         else:
             holes = ", ".join(f"{{{index}}}" for index in range(len(args)))
             template = f"{self.bind(function.code)}({holes})"
-        tests, names = [], []
+        tests = []
+        names = []
         use_counts = Counter(map(int, _HOLE.findall(template)))
         for index, arg in enumerate(args):
-            name, is_tested = arg.code, arg.nullable and not function.takes_nulls
+            name = arg.code
+            is_tested = arg.nullable and not function.takes_nulls
             if is_tested or (use_counts[index] > 1 and not name.isidentifier()):
                 first, name = self._named(arg)
                 tests.append(f"{first} is {'UNSET' if function.takes_nulls else None}")
@@ -382,7 +386,8 @@ class _Writer:
     def _logic(self, name: str, args: Sequence[_Value]) -> _Value:
         if not any(arg.nullable for arg in args):
             return _Value("(" + f" {name} ".join(arg.code for arg in args) + ")", False)
-        decides, named = name == "or", [self._named(arg) for arg in args]
+        decides = name == "or"
+        named = [self._named(arg) for arg in args]
         decided = " or ".join(f"{first} is {decides}" for first, _ in named)
         unknown = " or ".join(f"{later} is None" for _, later in named)
         return _Value(f"({decides} if {decided} else None if {unknown} else {not decides})", True)

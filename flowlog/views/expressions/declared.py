@@ -103,7 +103,8 @@ def _column(name: str, described: DataType, **place: Any) -> DeclaredColumn:
     convert: Convert | None
     if described.kind == "record" and described.form == "root":
         root = _field(described, described.fields[0])
-        kind, convert = root.type, root.read
+        kind = root.type
+        convert = root.read
     elif fields := _fields(described):
         kind = SqlType("struct", fields=tuple((field.name, field.type) for field in fields))
         convert = lambda value: {field.name: field.read(value) for field in fields}  # noqa: E731

@@ -29,7 +29,9 @@ class UnsupportedSqlError(TopologyError):
     def in_view(self, name: str) -> UnsupportedSqlError:
         """This error, with the name of its view first."""
         named = UnsupportedSqlError(f"view {name}: {self}", hint=self.hint)
-        named.reason, named.line, named.column = self.reason, self.line, self.column
+        named.reason = self.reason
+        named.line = self.line
+        named.column = self.column
         return named
 
 

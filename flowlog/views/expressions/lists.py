@@ -56,7 +56,8 @@ def series(start: Expr, end: Expr, step: Expr, *, is_exclusive: bool) -> Expr:
     ends = unified([start, end])
     kind = SqlType("timestamptz" if ends[0].type.kind == "timestamptz" else "timestamp")
     if step.type.is_integer and ends[0].type.is_integer:
-        kind, step = BIGINT, implicit(step, BIGINT)
+        kind = BIGINT
+        step = implicit(step, BIGINT)
     elif step.type.kind not in ("interval", "months"):
         raise UnsupportedSqlError(
             "views cannot run this series",

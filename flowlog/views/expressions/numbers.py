@@ -147,9 +147,12 @@ def of_angle(function: Callable[[float], float]) -> Callable[[float], float]:
 
 def to_decimal(target: SqlType) -> Callable[[Any], Decimal]:
     """The function that fits a decimal or an integer to a type."""
-    name, scale = target.text(), target.scale
+    name = target.text()
+    scale = target.scale
     whole_digits = (target.precision or DECIMAL_PRECISION) - (scale or 0)
-    unit, plus, quantize = Decimal((0, (1,), -(scale or 0))), EXACT.plus, EXACT.quantize
+    unit = Decimal((0, (1,), -(scale or 0)))
+    plus = EXACT.plus
+    quantize = EXACT.quantize
 
     def fit(value: Any) -> Decimal:
         number = plus(value)

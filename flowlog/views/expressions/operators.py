@@ -175,15 +175,18 @@ def _arithmetic(name: str, args: Args) -> Expr | None:
         return None
     kind = common_type(args)
     kind = BIGINT if kind.kind == "null" else kind
-    code, floating = f"{{0}} {name} {{1}}", kind if kind.is_floating else DOUBLE
+    code = f"{{0}} {name} {{1}}"
+    floating = kind if kind.is_floating else DOUBLE
     if name == "/":
-        kind, code = floating, "{0} / {1} if {1} else numbers.divide_by_zero({0}, {1})"
+        kind = floating
+        code = "{0} / {1} if {1} else numbers.divide_by_zero({0}, {1})"
     elif kind.is_integer and name == "%":
         code = "{0} % {1} if {0} >= 0 < {1} else numbers.remainder({0}, {1})"
     elif kind.is_integer:
         code = checked("numbers.quotient({0}, {1})" if name == "//" else code, kind)
     elif name == "//":
-        kind, code = floating, "numbers.float_quotient({0}, {1})"
+        kind = floating
+        code = "numbers.float_quotient({0}, {1})"
     elif kind.kind == "decimal":
         return _decimal_arithmetic(
             name, [implicit(arg, kind) if arg.type.kind == "null" else arg for arg in args]
@@ -200,7 +203,8 @@ def _decimal_arithmetic(name: str, args: Args) -> Expr:
 
     The context's methods take integers too. `fma` adds 0, so that no product is -0.
     """
-    kind, may_overflow = DECIMAL, True
+    kind = DECIMAL
+    may_overflow = True
     if all(arg.type.text() != "decimal" for arg in args):
         wholes, scales = zip(*(digits_of(arg.type) for arg in args), strict=True)
         scale = sum(scales) if name == "*" else max(scales)
@@ -234,7 +238,8 @@ def _bits(name: str, args: Args) -> Expr | None:
 
 def _signed(name: str, args: Args) -> Expr | None:
     """The rule for negation and `abs`."""
-    kind, is_abs = args[0].type, name == "abs"
+    kind = args[0].type
+    is_abs = name == "abs"
     code = "abs({0})" if is_abs else "-{0}"
     if kind.is_integer:
         code = checked(code, kind)
@@ -283,7 +288,8 @@ def _like(name: str, args: Args) -> Expr | None:
     bound: Any = None
     if name == "like" and len(args) == 2 and isinstance(args[1], Constant) and args[1].value:
         pattern = args[1].value
-        bound, ends = pattern.strip("%"), (pattern[0] == "%", pattern[-1] == "%")
+        bound = pattern.strip("%")
+        ends = (pattern[0] == "%", pattern[-1] == "%")
         code = {
             (False, False): "{0} == {k}",
             (False, True): "{0}.startswith({k})",
@@ -291,7 +297,8 @@ def _like(name: str, args: Args) -> Expr | None:
             (True, True): "{k} in {0}",
         }[ends]
         if "%" in bound or "_" in bound:
-            code, bound = "{k}({0}) is not None", texts.like_matcher(pattern, "")
+            code = "{k}({0}) is not None"
+            bound = texts.like_matcher(pattern, "")
     spelling = f"{{0}} {name} {{1}}" + " escape {2}" * (len(args) == 3)
     return Function(name, code, spelling, bound, is_operator=True).of(args, BOOLEAN)
 
@@ -299,7 +306,8 @@ def _like(name: str, args: Args) -> Expr | None:
 def _field(name: str, args: Args) -> Expr | None:
     if args[0].type.kind != "struct" or args[1].type.kind != "varchar":
         return None
-    wanted, fields = fixed(args[1], "the name of a field"), dict(args[0].type.fields)
+    wanted = fixed(args[1], "the name of a field")
+    fields = dict(args[0].type.fields)
     similar = (field for field in fields if field.lower() == wanted.lower())
     if (own := wanted if wanted in fields else next(similar, None)) is None:
         raise UnsupportedSqlError(

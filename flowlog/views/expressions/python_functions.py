@@ -32,7 +32,8 @@ def call_python(name: str, function: Callable[..., Any], args: Sequence[Expr]) -
     NULL for a parameter that is not optional gives NULL, and the function is not called.
     """
     *hints, result_hint = _hints(name, function, len(args))
-    wanted, result = [whole_value(hint).type for hint in hints], whole_value(result_hint)
+    wanted = [whole_value(hint).type for hint in hints]
+    result = whole_value(result_hint)
     args = [_argument(name, arg, kind) for arg, kind in zip(args, wanted, strict=True)]
     required = [index for index, kind in enumerate(wanted) if not kind.nullable]
     builders = [(index, hint) for index, hint in enumerate(hints) if _needs_building(hint)]

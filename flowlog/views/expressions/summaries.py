@@ -80,7 +80,8 @@ def distinct_total(name: str, value: Expr, kind: SqlType, nulls: Any) -> Call:
             return total
         return float((total if value.type.is_floating else Fraction(total)) / len(values))
 
-    spelling, summary = f"{name}(distinct {{0}})", Summary(compute)
+    spelling = f"{name}(distinct {{0}})"
+    summary = Summary(compute)
     return Function(f"{name} distinct", "", spelling, summary, nulls, is_aggregate=True).of(
         [value], kind
     )
@@ -88,7 +89,8 @@ def distinct_total(name: str, value: Expr, kind: SqlType, nulls: Any) -> Call:
 
 def quantile(name: str, value: Expr, level: Expr | None, nulls: Any) -> Call:
     """Build the call of `quantile_cont`, `quantile_disc`, or `median`, which has no level."""
-    kind, share = value.type, 0.5 if level is None else fixed(level, "the level of a quantile")
+    kind = value.type
+    share = 0.5 if level is None else fixed(level, "the level of a quantile")
     if level is not None and not (level.type.is_number and 0 <= share <= 1):
         raise UnsupportedSqlError("the level of a quantile is from 0 to 1", hint="0.95 for the p95")
     is_between = name == "quantile_cont" or (
@@ -128,7 +130,8 @@ def _between(share: float, kind: SqlType, values: Sequence[Any], counts: Sequenc
     ends = list(accumulate(counts))
     place = (ends[-1] - 1) * share
     low, high = (values[bisect_right(ends, index)] for index in (floor(place), ceil(place)))
-    part, exact = place % 1, numbers.EXACT
+    part = place % 1
+    exact = numbers.EXACT
     if not part:
         return float(low) if kind.is_floating else low
     if kind.kind == "double":

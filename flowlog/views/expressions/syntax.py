@@ -259,9 +259,11 @@ class _Binder:
     def _part_of_age(self, kind: str, node: Node) -> Expr | None:
         """`extract(year from age(a, b))`, however it is spelled. `age(b)` is up to today."""
         if kind in ("Year", "Month"):
-            part, age = kind, node.this
+            part = kind
+            age = node.this
         elif kind == "Extract":
-            part, age = node.name, node.expression
+            part = node.name
+            age = node.expression
         elif (
             kind == "Anonymous" and node.name.lower() == "date_part" and len(node.expressions) == 2
         ):
@@ -492,7 +494,8 @@ def _type(node: Node) -> SqlType:
 
 
 def _interval(text: str) -> Expr:
-    months, length = 0, timedelta()
+    months = 0
+    length = timedelta()
     refusal = UnsupportedSqlError(
         f"views cannot read the interval {text!r}",
         hint="write it like interval '1 day 2 hours', and add months and years on their own",

@@ -17,7 +17,8 @@ _PLACEHOLDERS: Final = {
     "printf": re.compile(r"(%%|%[^a-zA-Z]*[a-zA-Z]?)"),
     "format": re.compile(r"(\{\{|\}\}|\{[^}]*\}?|\})"),
 }
-_WHOLE, _FRACTION = r",|0?[1-9]\d?|", r",?\.\d"
+_WHOLE = r",|0?[1-9]\d?|"
+_FRACTION = r",?\.\d"
 _SPECS: Final = {
     "printf": {"text": r"%()s", "whole": rf"%({_WHOLE})d", "fraction": rf"%({_FRACTION}f|f)"},
     "format": {

@@ -76,7 +76,8 @@ def splitter(pattern: str) -> Callable[[str], list[str]]:
     compiled = regex(pattern, "")
 
     def split_by_pattern(text: str) -> list[str]:
-        parts, position = [], 0
+        parts = []
+        position = 0
         while position < len(text) and (match := compiled.search(text, position)):
             start, end = match.span()
             if end == position:  # An empty match here takes one letter.
@@ -196,7 +197,8 @@ def like_matcher(pattern: str, escape: str) -> Callable[[str], Any]:
     """
     if len(escape) > 1:
         raise SqlValueError(f"the escape {escape!r:.80} is longer than one letter")
-    pieces, letters = [""], iter(pattern)
+    pieces = [""]
+    letters = iter(pattern)
     for letter in letters:
         if letter == escape:
             if (escaped := next(letters, None)) is None:
@@ -216,7 +218,8 @@ def regex(pattern: str, flags: str) -> Any:
     if set(flags) - set("cis"):
         raise UnsupportedSqlError(f"views lack the options {flags!r}", hint="use c, i or s")
     options = re2.Options()
-    options.log_errors, options.dot_nl = False, "s" in flags
+    options.dot_nl = "s" in flags
+    options.log_errors = False
     options.case_sensitive = flags.rfind("i") <= flags.rfind("c")
     try:
         return re2.compile(pattern, options)

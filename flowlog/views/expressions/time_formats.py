@@ -41,7 +41,8 @@ def strptime(name: str, args: Sequence[Expr]) -> Expr | None:
     """The rule for `strptime` and `try_strptime`."""
     if any(arg.type.kind != "varchar" for arg in args):
         return None
-    layout, or_null = fixed(args[1], "the format"), name == "try_strptime"
+    layout = fixed(args[1], "the format")
+    or_null = name == "try_strptime"
     pieces = re.split(r"%-?(.?)", layout)
     parse = _parser(layout, pieces, or_null=or_null)
     function = Function(name, "{k}({0})", bound=parse, nulls="maybe" if or_null else "any")
@@ -81,7 +82,8 @@ def _parser(layout: str, pieces: list[str], *, or_null: bool) -> Callable[[str],
 def _moment(texts: dict[str, str]) -> datetime | None:
     """The time that these fields give, by their format letters; None if there is no such time."""
     given = {letter: int(text) for letter, text in texts.items() if text.isdigit()}
-    year, month = given.get("Y", 1900), given.get("m", 1)
+    year = given.get("Y", 1900)
+    month = given.get("m", 1)
     if not year:
         raise SqlLimitError("views have no year 0")
     if "y" in given:
@@ -95,7 +97,9 @@ def _moment(texts: dict[str, str]) -> datetime | None:
         hour = hour % 12 + 12 * (texts["p"].lower() == "pm")
     micros = int(texts.get("f", texts.get("g", "")).ljust(6, "0"))
     try:
-        day, minute, second = given.get("d", 1), given.get("M", 0), given.get("S", 0)
+        day = given.get("d", 1)
+        minute = given.get("M", 0)
+        second = given.get("S", 0)
         moment = datetime(year, month, day, hour, minute, second, micros)
     except ValueError:
         return None

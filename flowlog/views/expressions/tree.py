@@ -149,7 +149,8 @@ class Constant(Expr):
     type: SqlType
 
     def text(self) -> str:
-        value, kind = self.value, self.type.kind
+        value = self.value
+        kind = self.type.kind
         if value is None or kind == "boolean":
             return "null" if value is None else str(value).lower()
         if kind == "varchar":

@@ -56,7 +56,8 @@ def sets_of(node: Node) -> list[list[Node]]:
     if isinstance(node, exp.Rollup | exp.Cube):
         if count > 1:
             raise refusal(node, "list the sets, with GROUPING SETS")
-        terms, sizes = chosen[0], range(len(parts), -1, -1)
+        terms = chosen[0]
+        sizes = range(len(parts), -1, -1)
         if isinstance(node, exp.Rollup):
             chosen = [terms[:size] for size in sizes]
         else:

@@ -66,7 +66,8 @@ def _star(star: Node, table: str, select: Select) -> Iterator[Item]:
         ]
     if not entries:
         raise refusal(star.parent, f"there is no table {table}")
-    left_out, replaced = star.args.get("except_") or [], star.args.get("replace") or []
+    left_out = star.args.get("except_") or []
+    replaced = star.args.get("replace") or []
     for node in [*left_out, *replaced]:
         if not any(_means(node, entry.table, entry.name) for entry in entries):
             raise Scope(entries).missing(node.alias_or_name).at(node)

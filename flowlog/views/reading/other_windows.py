@@ -49,7 +49,8 @@ def group_function_error(node: Any) -> UnsupportedSqlError | None:
     """The error for `GROUP BY TUMBLE(time, ...)`, `TUMBLE_START` and the like; None for other nodes."""
     if not (isinstance(node, exp.Anonymous) and (found := _GROUP_CALL.fullmatch(node.name))):
         return None
-    name, (table, alias) = found[1].upper(), _only_table(node.parent_select)
+    name = found[1].upper()
+    table, alias = _only_table(node.parent_select)
     args = (
         (arg.this if type(arg) is exp.Column else arg).sql("duckdb") for arg in node.expressions
     )

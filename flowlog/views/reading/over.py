@@ -73,7 +73,8 @@ def read_over(select: Select, node: Node) -> Expr:
     if isinstance(function, _PICKS):
         return window.pick(function, skips_nulls=skips_nulls)
     span = window.span()
-    functions, may_be_empty = select.reader.functions, not span.has_current_row
+    functions = select.reader.functions
+    may_be_empty = not span.has_current_row
     call = bind_aggregate(node.this, bind, functions, may_be_empty=may_be_empty)
     if span.end == 0 and span.has_current_row and (span.kind == "rows" or len(window.order) == 1):
         return window.column(call, span, Frame(span.kind, span.start and -span.start))
@@ -108,7 +109,8 @@ class _Window:
             def add(plan: Plan, lift: Lift) -> Plan:
                 keys = tuple(replace(key, expr=lift(key.expr)) for key in self.order)
                 lifted = call.function.of([lift(arg) for arg in call.args], call.type)
-                calls, partition = (OverCall(column, lifted, span),), map(lift, self.partition)
+                calls = (OverCall(column, lifted, span),)
+                partition = map(lift, self.partition)
                 return TableOver(plan, tuple(partition), keys, calls, origin=self.node)
 
             select.windows[window_key] = column, add
@@ -170,7 +172,8 @@ class _Window:
         return Span("rows" if kind == "rows" else "range", start, end)
 
     def _end_of(self, spec: Node, which: str, *, takes_number: bool) -> int | None:
-        given, side = spec.args.get(which), str(spec.args.get(f"{which}_side")).lower()
+        given = spec.args.get(which)
+        side = str(spec.args.get(f"{which}_side")).lower()
         if given is None or str(given).upper() == "CURRENT ROW":
             return 0
         if isinstance(given, str):

@@ -55,7 +55,8 @@ class Partitions:
     def read(self, node: Node) -> Column:
         """The column of a function that `is_over_partition`."""
         check_parts(node, "this partition_by order spec over")
-        select, self._origin = self._select, self._origin or node
+        select = self._select
+        self._origin = self._origin or node
 
         def bind(term: Node) -> Expr:
             return select.bind(term, "groups")

@@ -25,7 +25,8 @@ def read_pivot(reader: Reader, node: Node, rows: Relation, scope: Scope) -> Quer
     if node.args.get("unpivot"):
         raise refusal(node, "write a UNION ALL with a query for each column")
     if node.this is None:
-        tests, totals = node.args.get("fields") or [], node.expressions
+        tests = node.args.get("fields") or []
+        totals = node.expressions
     else:
         check_parts(node, "this expressions using group with_")
         tests = node.expressions

@@ -51,7 +51,9 @@ class Reader:
     def __init__(
         self, find_source: Callable[[str], Source], functions: Functions, app: str
     ) -> None:
-        self.find_source, self.functions, self.app = find_source, functions, app
+        self.find_source = find_source
+        self.functions = functions
+        self.app = app
         self.namer = Namer()
 
     def query(self, node: Node, scope: Scope) -> Query:
@@ -89,7 +91,8 @@ class Reader:
             query = renamed(query, cte.node.args["alias"])
             if not (cte.is_used_twice and _is_worth_sharing(query)):
                 return query
-            cte.shared, cte.label = query, self.namer.label("shared query")
+            cte.label = self.namer.label("shared query")
+            cte.shared = query
         plan = Shared(cte.shared.plan, tuple(map(self.namer.output, cte.shared.columns)), cte.label)
         return Query(plan, cte.shared.names, plan.columns)
 
@@ -100,10 +103,12 @@ class Reader:
                 hint="leave out ALL, or count the copies on each side with GROUP BY and join the counts",
                 node=node.expression,
             )
-        left, right = self.query(node.this, scope), self.query(node.expression, scope)
+        left = self.query(node.this, scope)
+        right = self.query(node.expression, scope)
         if node.args.get("by_name"):
             names = [*left.names, *(name for name in right.names if _place(name, left) is None)]
-            left, right = self._by_names(left, names), self._by_names(right, names)
+            left = self._by_names(left, names)
+            right = self._by_names(right, names)
         if len(left.columns) != len(right.columns):
             raise UnsupportedSqlError(
                 f"{node.key.upper()} has queries with {len(left.columns)} and {len(right.columns)} columns",

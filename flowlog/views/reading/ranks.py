@@ -68,7 +68,8 @@ def _written_out(node: Node, named: Sequence[Node]) -> Node:
 
 def limited(select: Select, plan: Plan, node: Node, order: Sequence[SortKey]) -> Plan:
     """The rows of LIMIT and OFFSET. Without them ORDER BY has no effect, as a table has no order."""
-    limit, offset = node.args.get("limit"), node.args.get("offset")
+    limit = node.args.get("limit")
+    offset = node.args.get("offset")
     if limit is None and offset is None:
         return plan
     is_any_rows = limit is not None and offset is None and not order

@@ -57,12 +57,14 @@ class Select:
     """
 
     def __init__(self, reader: Reader, node: Node, source: Relation, outer: Scope) -> None:
-        self.reader, self.scope = reader, outer.within(source.entries)
+        self.reader = reader
+        self.scope = outer.within(source.entries)
         self.partitions = Partitions(self)
         self.named_windows: Sequence[Node] = node.args.get("windows") or ()
         self.windows: dict[object, tuple[Column, Addition]] = {}
         """The window functions, by a key that is equal for equal ones."""
-        self._node, self._source = node, source.plan
+        self._node = node
+        self._source = source.plan
         self._items: list[Item] = []
         self._additions: dict[Addition, tuple[Clause, set[Ref]]] = {}
         """The additions for subqueries, each with its place and the columns that it makes."""
@@ -86,7 +88,8 @@ class Select:
         self._groups = list(dict.fromkeys(key for key_set in self._sets for key in key_set))
         having = self._conditions("having", "having")
         qualify = self._conditions("qualify", "groups")
-        distinct_on, order = self._distinct_on(), self._order_by()
+        distinct_on = self._distinct_on()
+        order = self._order_by()
         values = [selected.value for selected in self._items]
 
         lists = [] if self._unnest is None else [self._unnest[1]]
@@ -106,7 +109,8 @@ class Select:
             plan = Top(plan, tuple(map(lift, distinct_on)), tuple(order), 1, origin=self._node)
         elif self._node.args.get("distinct") and isinstance(self._node, exp.Select):
             distinct, columns = self._aggregate(plan, list(dict.fromkeys(values)), [])
-            plan, lift = distinct, self._lift(columns, plan.refs - distinct.refs, "SELECT DISTINCT")
+            lift = self._lift(columns, plan.refs - distinct.refs, "SELECT DISTINCT")
+            plan = distinct
             values = list(map(lift, values))
             order = [replace(key, expr=lift(key.expr)) for key in order]
         plan = ranks.limited(self, plan, self._node, order)
@@ -160,7 +164,8 @@ class Select:
                 if not 0 < len(node.expressions) < 32:
                     raise refusal(node, "give it columns of GROUP BY")
                 return GROUPING.of([self.bind(arg, "rows") for arg in node.expressions], BIGINT)
-            rows, is_total = partial(self._resolve, "rows"), not self._node.args.get("group")
+            rows = partial(self._resolve, "rows")
+            is_total = not self._node.args.get("group")
             is_total = is_total or self._may_lack_groups()
             call = bind_aggregate(node, rows, self.reader.functions, may_be_empty=is_total)
             self._check_own(call, node)
@@ -200,7 +205,8 @@ class Select:
         ]
         if node.table or not named:
             return self.scope.resolve(node)
-        own, value = self.scope.own(node.name), named[-1].value
+        own = self.scope.own(node.name)
+        value = named[-1].value
         if own is not None and (clause != "having" or own.value in self._groups):
             return own.value
         if clause == "rows" and self._needs_groups(value):

@@ -86,7 +86,8 @@ def with_series_in_from(reader: Reader, select: Node) -> Node:
     series = unnests[0].this
     if unnests[0].expressions or not _few_values(reader, series):
         return select
-    select, alias = select.copy(), exp.TableAlias(columns=[exp.to_identifier("unnest")])
+    select = select.copy()
+    alias = exp.TableAlias(columns=[exp.to_identifier("unnest")])
     [unnest] = (node for term in select.expressions for node in term.find_all(exp.Explode))
     unnest.replace(exp.column("unnest"))
     return select.from_(exp.Table(this=series.copy(), alias=alias), copy=False)
@@ -105,7 +106,8 @@ def read_list(reader: Reader, item: Node, items: Node, scope: Scope) -> Relation
 
 def with_list(reader: Reader, rows: Relation, join: Node, items: Node, scope: Scope) -> Relation:
     """The join of these rows with a list that each of them has."""
-    on, is_left = join.args.get("on"), join.side == "LEFT"
+    on = join.args.get("on")
+    is_left = join.side == "LEFT"
     is_plain = join.kind in ("", "CROSS", "INNER", "OUTER") and join.side in ("", "LEFT")
     if (
         not is_plain

@@ -93,7 +93,8 @@ def read_filter(select: Select, node: Node, clause: Clause) -> bool:
     """Add the join for a condition that is [NOT] EXISTS, IN, ANY or ALL. Returns whether it is one."""
     is_negated = False
     while isinstance(node, exp.Not):
-        node, is_negated = bare(node.this), not is_negated
+        node = bare(node.this)
+        is_negated = not is_negated
     if not _is_test(node):
         return False
     is_negated ^= _is_all(node)
@@ -102,7 +103,8 @@ def read_filter(select: Select, node: Node, clause: Clause) -> bool:
     match = test.match
     unknown = test.unknown if is_negated else None
     if match is not None and unknown and (rows.outer_refs or rows.most_rows <= FEW_ROWS):
-        match, unknown = call("or", match, call("is null", match)), None
+        match = call("or", match, call("is null", match))
+        unknown = None
     rows = reusable(rows, select.reader.namer) if unknown else rows
     how: How = "anti" if is_negated else "semi"
 
@@ -124,7 +126,8 @@ def _leave_out_unknown(
     row.
     """
     kind = select.reader.namer.output(is_null)
-    kinds, unknown = Aggregate(rows, (kind,)), call("or", value_is_null, kind[0])
+    kinds = Aggregate(rows, (kind,))
+    unknown = call("or", value_is_null, kind[0])
     select.add(clause, lambda plan, lift: Join(plan, kinds, "anti", (lift(unknown),), origin=node))
 
 
@@ -157,7 +160,8 @@ def _as_total(query: Query, namer: Namer) -> Project:
 
 
 def _test_value(select: Select, node: Node, clause: Clause) -> Expr:
-    test, namer = _test(select, node, clause), select.reader.namer
+    test = _test(select, node, clause)
+    namer = select.reader.namer
     rows = test.rows if test.unknown is None else reusable(test.rows, namer)
     match = test.match
     count = namer.output(aggregate("count"))

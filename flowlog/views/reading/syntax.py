@@ -80,7 +80,8 @@ def _syntax_error(error: SqlglotError, text: str) -> UnsupportedSqlError:
     hint = "the dialect is DuckDB's: try the query with flowlog sql"
     if not (isinstance(error, ParseError) and error.errors):
         return UnsupportedSqlError(f"syntax error: {shortened(str(error), 120)}", hint=hint)
-    details, token = error.errors[0], exp.Null()
+    details = error.errors[0]
+    token = exp.Null()
     size = len(details["highlight"] or " ")
     token.meta.update(line=details["line"], col=details["col"], start=0, end=size - 1)
     reason = f"syntax error at {details['highlight']!r}"

@@ -133,7 +133,8 @@ def _lateral(reader: Reader, join: Node, scope: Scope) -> Relation:
 
 
 def _named(reader: Reader, node: Node, scope: Scope) -> Relation:
-    alias, table = node.args.get("alias"), node.alias or node.name
+    alias = node.args.get("alias")
+    table = node.alias or node.name
     if not node.db and (cte := scope.ctes.get(node.name.lower())):
         return _of_query(renamed(reader.use_of(cte), alias), table)
     if node.db.lower() not in ("", "main", reader.app.lower()):
@@ -142,7 +143,8 @@ def _named(reader: Reader, node: Node, scope: Scope) -> Relation:
         source = reader.find_source(node.name)
     except UnsupportedSqlError as error:
         raise error.at(node) from None
-    label, types = reader.namer.label(source.name), source.types
+    label = reader.namer.label(source.name)
+    types = source.types
     columns = tuple(Column(name, kind, label) for name, kind in types.items())
     query = renamed(Query(Scan(source, label, columns, origin=node), tuple(types), columns), alias)
     entries = (
@@ -189,7 +191,8 @@ def _join(reader: Reader, left: Relation, right: Relation, node: Node, scope: Sc
         ]
     except UnsupportedSqlError as error:
         raise error.at(node) from None
-    on, seen = node.args.get("on"), scope.within((*left.entries, *right.entries))
+    on = node.args.get("on")
+    seen = scope.within((*left.entries, *right.entries))
     has_subqueries = on is not None and on.find(exp.Query) is not None and not node.method
     if on is not None and not has_subqueries:
         conditions.append(_condition(reader, on, seen))

@@ -48,7 +48,8 @@ _LENGTHS: Final = {"tumble": ("size",), "hop": ("hop", "size")}
 
 def table_of(window: Node) -> Node:
     """The table that a call reads. Raises UnsupportedSqlError if its arguments do not fit."""
-    name, args = window.name.lower(), window.expressions
+    name = window.name.lower()
+    args = window.expressions
     if len(args) - len(_LENGTHS[name]) not in (2, 3):
         lengths = ", ".join(_LENGTHS[name])
         raise refusal(window, f"write {name.upper()}(table, time_column, {lengths} [, offset])")
@@ -62,7 +63,8 @@ def with_windows(reader: Reader, rows: Relation, item: Node) -> Relation:
     window = item.this
     time = _time(rows, window.expressions[1])
     hop, size, offset = _lengths(reader, window)
-    plan, start = rows.plan, _bucket(time, hop, offset)
+    plan = rows.plan
+    start = _bucket(time, hop, offset)
     if size > hop:
         number = reader.namer.output(Column("row_number", BIGINT))[0]
         plan = _repeated(plan, number, size // hop, item)

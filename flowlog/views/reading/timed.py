@@ -53,7 +53,8 @@ def over_in_time(
 
 def as_of(join: Join, node: Node) -> AsOf:
     """The ASOF JOIN with the sides and conditions of this plain one."""
-    left, right = join.left.refs, join.right.refs
+    left = join.left.refs
+    right = join.right.refs
     pairs = {
         part: equated(part, left, right)
         for condition in join.conditions

@@ -139,7 +139,8 @@ def _grouped(plan: Aggregate, namer: Namer) -> Pulled:
     if not refs(plan.expressions) <= plan.input.refs:
         raise _CorrelatedError
     below, pulled = _pulled(plan.input, namer)
-    groups, conditions = list(plan.groups), []
+    groups = list(plan.groups)
+    conditions = []
     for condition in pulled:
         if refs([condition]).isdisjoint(below.refs):
             conditions.append(condition)

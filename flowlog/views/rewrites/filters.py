@@ -88,7 +88,8 @@ def _(plan: Unnested, conditions: Sequence[Expr]) -> Plan:
 
 @push.register
 def _(plan: Top, conditions: Sequence[Expr]) -> Plan:
-    size, above = plan.size, []
+    size = plan.size
+    above = []
     for condition in conditions:
         limit, says_all = rank_limit(condition, plan.rank)
         if limit is not None:
@@ -105,9 +106,11 @@ def rank_limit(condition: Expr, rank: Column | None) -> tuple[int | None, bool]:
     """The greatest rank that a condition allows, and whether it allows all up to that."""
     if rank is None or not is_call(condition, "<", "<=", "=", ">=", ">"):
         return None, False
-    name, (tested, bound) = condition.name, condition.args
+    name = condition.name
+    tested, bound = condition.args
     if is_constant(tested):
-        name, tested, bound = name.translate({ord("<"): ">", ord(">"): "<"}), bound, tested
+        name = name.translate({ord("<"): ">", ord(">"): "<"})
+        tested, bound = bound, tested
     is_rank = isinstance(tested, Column) and ref(tested) == ref(rank)
     if not (is_rank and is_constant(bound)) or ">" in name or type(value_of(bound)) is not int:
         return None, False

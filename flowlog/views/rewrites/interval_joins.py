@@ -74,7 +74,8 @@ def _distance(condition: Expr, join: Join) -> tuple[str, int, set[Ref]] | None:
     if first is None or second is None:
         return None
     terms = added(first, second, Fraction(-1))
-    number, name = terms.pop(None, Fraction(0)), condition.name
+    number = terms.pop(None, Fraction(0))
+    name = condition.name
     factors = {term.column: factor for term, factor in terms.items() if isinstance(term, Value)}
     left, right = (factors.get(side.time_column or ("", "")) for side in join.inputs)
     if len(terms) != 2 or not (left and right) or abs(left) != 1 or left + right:

@@ -27,7 +27,8 @@ SharedNeeds = defaultdict[str, set[Ref]]
 
 
 def pruned(query: Query) -> Query:
-    plan, shared = _with_keys(query.plan), SharedNeeds(set)
+    plan = _with_keys(query.plan)
+    shared = SharedNeeds(set)
     needed = refs(query.columns) | {*(plan.key or ())}
     prune(plan, needed, shared)  # Only now are the needs of all uses known.
     return replace(query, plan=prune(plan, needed, shared))

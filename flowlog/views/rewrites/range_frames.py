@@ -64,7 +64,9 @@ def _has_length(over_call: OverCall) -> bool:
 
 def _is_in_frame(current: Expr, order: SortKey, span: Span) -> Expr:
     """The condition that a row is in the frame of `current`. The frame of a NULL has all NULLs."""
-    start, end, value = span.start or 0, span.end or 0, order.expr
+    start = span.start or 0
+    end = span.end or 0
+    value = order.expr
     low, high = (
         call(
             "+",

@@ -20,7 +20,8 @@ from .pruning import SharedNeeds, prune, prune_stored
 
 def as_table_over(plan: Over) -> TableOver:
     """The same functions, for any input and order."""
-    kind, start = plan.frame.kind, plan.frame.size and -plan.frame.size
+    kind = plan.frame.kind
+    start = plan.frame.size and -plan.frame.size
     span = Span("rows", start, start) if kind == "lag" else Span(kind, start, 0)
     calls = tuple(
         OverCall(column, expr, span) for column, expr in plan.outputs if isinstance(expr, Call)

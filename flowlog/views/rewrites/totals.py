@@ -21,9 +21,11 @@ def with_lasting_totals(plan: Plan, namer: Namer) -> Plan:
     plan = plan.map_inputs(lambda child: with_lasting_totals(child, namer))
     if not isinstance(plan, Aggregate) or plan.groups or _passes_any_row(plan.input):
         return plan
-    below, values = plan.input, {}
+    below = plan.input
+    values = {}
     if isinstance(below, Project):
-        values, below = by_ref(below.outputs), below.input
+        values = by_ref(below.outputs)
+        below = below.input
     if isinstance(below, Filter) and _passes_any_row(below.input):
         return _counting_only(plan, below.input, joined("and", below.conditions), values)
     read = [column for column in plan.input.columns if ref(column) in refs(plan.expressions)]

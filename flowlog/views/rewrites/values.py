@@ -136,7 +136,8 @@ def _looked_up(join: Join, rows: Sequence[Row], namer: Namer) -> Plan:
 
     if not join.has_pairs:
         return filtered(left, [matches(rows) if join.how == "semi" else call("not", matches(rows))])
-    columns, layers = join.right.columns, _layers(join, conditions, rows)
+    columns = join.right.columns
+    layers = _layers(join, conditions, rows)
     branches: list[Branch]
     if join.how == "left" and len(layers) == 1:
         branches = [(left, [value(column, rows, must_match=False) for column in columns])]

@@ -15,7 +15,8 @@ from flowlog.views.time_terms import Bucket, Sum, Value, added, is_time, sum_of
 def as_windows(plan: Aggregate, timing: Timing, read: Set[Ref]) -> Windows | None:
     """The aggregate as `Windows`, if it groups by them. `read` has the columns that others read."""
     below, values = _below_select(plan.input)
-    groups, aggregates = _inlined(plan.groups, values), _inlined(plan.aggregates, values)
+    groups = _inlined(plan.groups, values)
+    aggregates = _inlined(plan.aggregates, values)
     plan = Aggregate(below, groups, aggregates, origin=plan.origin)
     return _as_sessions(plan, timing, read) or _as_hops(plan, timing)
 
@@ -29,7 +30,9 @@ def _inlined(outputs: Sequence[Output], values: dict[Ref, Expr]) -> tuple[Output
 
 
 def _as_hops(plan: Aggregate, timing: Timing) -> Windows | None:
-    below, groups, aggregates = plan.input, plan.groups, plan.aggregates
+    below = plan.input
+    groups = plan.groups
+    aggregates = plan.aggregates
     sums = [sum_of(expr) or {} for _, expr in groups]
     for bucket in dict.fromkeys(
         term for terms in sums for term in terms if isinstance(term, Bucket)
@@ -82,8 +85,10 @@ def _as_sessions(plan: Aggregate, timing: Timing, read: Set[Ref]) -> Windows | N
     lagged, values = _below_select(counted.input)
     if not isinstance(lagged, Over) or lagged.frame != Frame("lag", 1):
         return None
-    groups, aggregates = _inlined(plan.groups, values), _inlined(plan.aggregates, values)
-    [(number, count), *_], time = _inlined(counted.outputs, values), lagged.order[0].expr
+    groups = _inlined(plan.groups, values)
+    aggregates = _inlined(plan.aggregates, values)
+    [(number, count), *_] = _inlined(counted.outputs, values)
+    time = lagged.order[0].expr
     keys = tuple(group for group in groups if not _is_column(group[1], number))
     numbers = {ref(column) for column, expr in groups if _is_column(expr, number)}
     partitions = lagged.partition, [inlined(expr, values) for expr in counted.partition]
@@ -109,7 +114,8 @@ def _gap_ms(count: Expr, lagged: Over) -> int:
     """The constant in `count(*) filter (time - lag(time) > constant)`; 0 for anything else."""
     if not (is_call(count, "count") and count.args and is_call(case := count.args[0], "case")):
         return 0
-    [(earlier, lag), *_], time = lagged.outputs, sum_of(lagged.order[0].expr)
+    [(earlier, lag), *_] = lagged.outputs
+    time = sum_of(lagged.order[0].expr)
     condition, *results = case.args
     is_plain = len(results) == 1 and isinstance(results[0], Constant) and results[0].value is True
     if not (is_plain and is_call(condition, ">", ">=") and is_call(lag, "lag")):

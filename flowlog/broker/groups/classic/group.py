@@ -151,7 +151,8 @@ class Members:
     def answer_join(self, member: ClassicMember, result: JoinResult) -> None:
         """Answer a parked join; nothing when none is parked."""
         if member.join_reply is not None:
-            reply, member.join_reply = member.join_reply, None
+            reply = member.join_reply
+            member.join_reply = None
             self.awaiting_join_count -= 1
             reply.answer(result)
 

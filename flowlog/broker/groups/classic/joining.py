@@ -248,7 +248,8 @@ def sync(group: ClassicGroup, request: Sync, now: Now) -> SyncDecision:
     member = group.members[request.member_id]
     _mark_synced(group, member)
     if group.state is GroupState.STABLE:
-        name, kind = group.protocol_name, group.protocol_type
+        name = group.protocol_name
+        kind = group.protocol_type
         return Decision(SyncResult(ErrorCode.none, kind, name, member.assignment))
     assert group.state is GroupState.COMPLETING_REBALANCE, f"{group.group_id}: {group.state}"
     return _await_assignment(group, request, member, now)
@@ -284,7 +285,8 @@ def _await_assignment(
     member.sync_reply = reply
     if not group.is_leader(member.member_id):
         return Decision(reply)
-    generation_id, assignments = group.generation_id, request.assignments
+    generation_id = group.generation_id
+    assignments = request.assignments
 
     def on_written(error: ErrorCode, now: Now) -> None:
         still_awaited = group.state is GroupState.COMPLETING_REBALANCE

@@ -183,7 +183,8 @@ def fail_assignment(group: ClassicGroup, error: ErrorCode, now: Now) -> None:
 def answer_sync(group: ClassicGroup, member: ClassicMember, result: SyncResult, now: Now) -> None:
     """Answer a parked sync, if any. Its session starts again: it may have run out meanwhile."""
     if member.sync_reply is not None:
-        reply, member.sync_reply = member.sync_reply, None
+        reply = member.sync_reply
+        member.sync_reply = None
         reply.answer(result)
         group.extend_session(member, now.monotonic_ms)
 
@@ -193,7 +194,8 @@ def remove(group: ClassicGroup, member: ClassicMember) -> None:
     unknown = ErrorCode.unknown_member_id
     group.members.answer_join(member, JoinResult(unknown, UNKNOWN_MEMBER_ID))
     if member.sync_reply is not None:
-        reply, member.sync_reply = member.sync_reply, None
+        reply = member.sync_reply
+        member.sync_reply = None
         reply.answer(SyncResult(unknown))
     group.members.remove(member.member_id)
     group.pending_sync.discard(member.member_id)
@@ -228,5 +230,6 @@ def answer_all_parked(group: ClassicGroup, error: ErrorCode) -> None:
     for member in group.members:
         group.members.answer_join(member, JoinResult(error, member.member_id))
         if member.sync_reply is not None:
-            reply, member.sync_reply = member.sync_reply, None
+            reply = member.sync_reply
+            member.sync_reply = None
             reply.answer(SyncResult(error))

@@ -145,7 +145,8 @@ def _by_id(owned: ByName, topics: Topics) -> Reported:
 
 
 def _time_sync(draft: ConsumerDraft, member_id: str, request: Join) -> None:
-    timers, now_ms = draft.group.timers, draft.now.monotonic_ms
+    timers = draft.group.timers
+    now_ms = draft.now.monotonic_ms
     timers.stop(member_id, Waiting.JOIN)
     timers.stop(member_id, Waiting.REVOCATION)
     timers.start(member_id, Waiting.SESSION, now_ms + request.session_timeout_ms)
@@ -212,7 +213,8 @@ def _has_to_rejoin(group: ConsumerGroup, member_id: str) -> bool:
 
 
 def _is_all_free(group: ConsumerGroup, member_id: str) -> bool:
-    owners, target = group.state.owners, group.state.targets.get(member_id, NOTHING)
+    owners = group.state.owners
+    target = group.state.targets.get(member_id, NOTHING)
     return all(
         owners.get(partition, member_id) == member_id for partition in each_partition(target)
     )
@@ -244,7 +246,8 @@ def leave(draft: ConsumerDraft, members: Sequence[LeavingMember]) -> LeaveDecisi
     left: list[LeaveOutcome] = []
     gone: dict[str, None] = {}
     for leaving in members:
-        member_id, error = leaving.member_id, ErrorCode.none
+        member_id = leaving.member_id
+        error = ErrorCode.none
         try:
             member_id = _find(draft, leaving)
             gone[member_id] = None
@@ -262,7 +265,9 @@ def _find(draft: ConsumerDraft, leaving: LeavingMember) -> str:
     Raises:
         KafkaError: UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID.
     """
-    state, member_id, instance_id = draft.state, leaving.member_id, leaving.group_instance_id
+    state = draft.state
+    member_id = leaving.member_id
+    instance_id = leaving.group_instance_id
     if instance_id is not None:
         if member_id == UNKNOWN_MEMBER_ID:
             member_id = state.static_ids.get(instance_id, UNKNOWN_MEMBER_ID)

@@ -59,8 +59,10 @@ class ConsumerState(ModernState[MemberMetadata, CurrentAssignment, RegexRecord])
 
     def copy(self) -> ConsumerState:
         copied = super().copy()
-        copied.regexes, copied.owners = self.regexes.copy(), self.owners.copy()
-        copied.static_ids, copied.classic_count = self.static_ids.copy(), self.classic_count
+        copied.regexes = self.regexes.copy()
+        copied.owners = self.owners.copy()
+        copied.static_ids = self.static_ids.copy()
+        copied.classic_count = self.classic_count
         return copied
 
     def topics_of(self, member: MemberMetadata) -> frozenset[str]:

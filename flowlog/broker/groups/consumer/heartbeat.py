@@ -250,7 +250,8 @@ def heartbeat(draft: ConsumerDraft, request: ConsumerHeartbeat) -> HeartbeatDeci
 
 def _check_identity(draft: ConsumerDraft, request: ConsumerHeartbeat) -> None:
     """Validate the sender's ids and epoch, or let it replace a static member."""
-    state, member_id = draft.state, request.member_id
+    state = draft.state
+    member_id = request.member_id
     joins = request.member_epoch == 0
     if request.instance_id is None:
         if member_id not in state.members and not joins:
@@ -320,7 +321,8 @@ def leave(draft: ConsumerDraft, request: ConsumerHeartbeat) -> HeartbeatDecision
     Raises:
         KafkaError: UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID.
     """
-    state, member_id = draft.state, request.member_id
+    state = draft.state
+    member_id = request.member_id
     if request.instance_id is None:
         if member_id not in state.members:
             raise unknown_member(member_id, draft.group_id)

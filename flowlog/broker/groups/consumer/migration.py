@@ -62,7 +62,8 @@ def upgrade(context: GroupContext, classic: ClassicGroup, now: Now) -> ConsumerD
     except ValueError:
         raise _refused(classic, "the embedded consumer protocol is malformed") from None
     answer_all_parked(classic, ErrorCode.rebalance_in_progress)
-    group_id, generation = classic.group_id, classic.generation_id
+    group_id = classic.group_id
+    generation = classic.generation_id
     draft = ConsumerDraft(ConsumerGroup(group_id, context), now)
     draft.group.rebalances.extend(classic.rebalances)
     context.unwritten_groups[group_id] = draft.group
@@ -131,7 +132,8 @@ def _upgraded_member(
 
 def can_downgrade(draft: ConsumerDraft) -> bool:
     """Whether all remaining members use the classic protocol and a downgrade is allowed."""
-    state, config = draft.state, draft.group.context.config
+    state = draft.state
+    config = draft.group.context.config
     return (
         0 < len(state.members) == state.classic_count <= config.max_size
         and config.migration_policy.allows_downgrade
@@ -143,7 +145,8 @@ def downgrade(draft: ConsumerDraft, *, reason: str, rebalances: bool = True) -> 
 
     They are asked to join again; without `rebalances` they continue with their target assignments.
     """
-    group, now = draft.group, draft.now
+    group = draft.group
+    now = draft.now
     classic = ClassicGroup(group.group_id, group.context.config)
     classic.protocol_type = CONSUMER_PROTOCOL_TYPE
     classic.generation_id = draft.state.epoch
@@ -192,7 +195,8 @@ def _held(draft: ConsumerDraft, member_id: str) -> Target:
     Kafka uses the target assignment instead, which can give a partition two owners.
     """
     current = draft.state.held_by(member_id)
-    assigned, revoking = partitions_of(current.assigned), partitions_of(current.revoking)
+    assigned = partitions_of(current.assigned)
+    revoking = partitions_of(current.revoking)
     topics = assigned.keys() | revoking.keys()
     return {
         topic_id: assigned.get(topic_id, frozenset()) | revoking.get(topic_id, frozenset())

@@ -239,7 +239,8 @@ def _encode_owned(owned: Owned) -> bytes:
 
 def decode_current(data: bytes) -> CurrentAssignment:
     fields = value_of_version_0(data)
-    epoch, previous = fields.int32(), fields.int32()
+    epoch = fields.int32()
+    previous = fields.int32()
     state = _STATES.get(fields.int8(), MemberState.UNKNOWN)
     assigned, revoking = (_decode_owned(fields, epoch) for _ in range(2))
     return CurrentAssignment(epoch, previous, state, assigned, revoking)

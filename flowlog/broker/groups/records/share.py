@@ -157,7 +157,9 @@ def encode_current(current: ShareAssignment) -> bytes:
 
 def decode_current(data: bytes) -> ShareAssignment:
     fields = value_of_version_0(data)
-    epoch, previous, _ = fields.int32(), fields.int32(), fields.int8()
+    epoch = fields.int32()
+    previous = fields.int32()
+    _ = fields.int8()
     return ShareAssignment(epoch, previous, decode_partitions(fields))
 
 

@@ -63,7 +63,8 @@ def assignable(state: ShareGroupState, topics: Topics) -> dict[UUID, frozenset[i
     """The partitions of subscribed topics in which the group has a state."""
     found: dict[UUID, frozenset[int]] = {}
     for topic_id in topic_ids(state.subscribed_topics(), topics):
-        topic, ready = topics.with_id(topic_id), partitions_in(state.states.initialized, topic_id)
+        topic = topics.with_id(topic_id)
+        ready = partitions_in(state.states.initialized, topic_id)
         if topic is not None and ready:
             found[topic_id] = frozenset(index for index in ready if index < topic.partition_count)
     return found

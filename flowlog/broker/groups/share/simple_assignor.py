@@ -60,7 +60,8 @@ def _distribute(
     sharing = -(-len(members) // len(rows))  # members of each partition
     least, more = divmod(len(rows) * sharing, len(members))  # `more` of them get one more
     pairs: set[tuple[str, Partition]] = set()
-    load, sharers = dict.fromkeys(members, 0), dict.fromkeys(rows, 0)
+    load = dict.fromkeys(members, 0)
+    sharers = dict.fromkeys(rows, 0)
     for member_id in members:
         for partition in _each(before.get(member_id, NOTHING)):
             if sharers.get(partition, sharing) == sharing:
@@ -93,7 +94,8 @@ def _fill(
             busy, member_id = heapq.heappop(idle)
             if (member_id, partition) not in pairs:
                 pairs.add((member_id, partition))
-                busy, count = busy + 1, count - 1
+                busy += 1
+                count -= 1
             passed.append((busy, member_id))
         for row in passed:
             heapq.heappush(idle, row)

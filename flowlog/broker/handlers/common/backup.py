@@ -51,7 +51,8 @@ def _respond(question: Question, context: RequestContext, *, has_recorded: bool 
 
     Nothing here waits, so the whole response is of one instant.
     """
-    response, services = messages.describe_log_dirs.DescribeLogDirsResponse, context.services
+    response = messages.describe_log_dirs.DescribeLogDirsResponse
+    services = context.services
     services.backups.pause(question.backup_id, question.pause_ms)
     services.backups.hold(question.backup_id, question.hold_ms)
     services.backups.hold_retention(question.backup_id, question.retention_hold_ms)

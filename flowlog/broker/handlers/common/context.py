@@ -295,7 +295,8 @@ class RequestContext:
         Not the active controller's id: if that node died, some clients would keep waiting for it.
         Also -1 while this broker is fenced, and so missing from the list of brokers.
         """
-        cluster, me = self.services.cluster, self.services.node_id
+        cluster = self.services.cluster
+        me = self.services.node_id
         if cluster is None:
             return me
         is_listed = any(node_id == me for node_id, *_ in self.broker_addresses())
@@ -307,6 +308,7 @@ class RequestContext:
         The advertised listener if set. Otherwise the address that the client connected to, which is
         correct on any interface and with port 0.
         """
-        listener, client = self._told_listener, self.client
+        listener = self._told_listener
+        client = self.client
         port = client.local_port if listener is self.listener else listener.bound.port
         return listener.told(client.local_host, port)

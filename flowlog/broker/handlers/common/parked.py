@@ -139,7 +139,8 @@ class ParkedWaiter:
         if parked.is_due:
             self._on_due()
             return
-        self._parked, parked.on_due = parked, self._on_due
+        self._parked = parked
+        parked.on_due = self._on_due
         if self._timer is None or parked.deadline_s < self._timer_s:
             self._check_deadline()
 

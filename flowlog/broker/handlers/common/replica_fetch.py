@@ -54,7 +54,9 @@ def is_for_metadata(request: FetchRequest) -> bool:
 
 async def fetch_metadata(request: FetchRequest, context: RequestContext) -> list[FetchTopicResult]:
     """Records of the metadata log. Raises KafkaError; a standalone broker becomes a cluster first."""
-    services, cluster, [topic] = context.services, context.services.cluster, request.topics
+    services = context.services
+    cluster = context.services.cluster
+    [topic] = request.topics
     if len(topic.partitions) != 1:
         raise KafkaError(ErrorCode.invalid_request)
     if request.cluster_id not in (None, services.cluster_id):
@@ -113,7 +115,8 @@ def _may_gather(rows: list[Row], request: FetchRequest, context: RequestContext)
     if len(rows) != 1:
         return False
     [(tracked, row)] = rows
-    partition, throttle = tracked.partition, context.cluster.leader_throttle
+    partition = tracked.partition
+    throttle = context.cluster.leader_throttle
     return (
         partition is not None
         and bool(row.records)
@@ -143,9 +146,11 @@ def _read_partitions(
     """
     now_ms = context.services.clock.monotonic_ms()
     must_note = session.maybe_review(now_ms) or is_new
-    rows, size_bytes = [], 0
+    rows = []
+    size_bytes = 0
     for tracked in tuple(session.active):
-        wanted, partition = tracked.wanted, tracked.partition
+        wanted = tracked.wanted
+        partition = tracked.partition
         row = FetchPartitionResult(wanted.index)
         try:
             if partition is None or not partition.is_led_here:

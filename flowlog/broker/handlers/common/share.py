@@ -108,7 +108,9 @@ def _checked(rows: Sequence[Any], request: Any, version: int) -> list[Acknowledg
     found: list[Acknowledgement] = []
     before = -1
     for row in rows:
-        first, last, types = row.first_offset, row.last_offset, row.acknowledge_types
+        first = row.first_offset
+        last = row.last_offset
+        types = row.acknowledge_types
         if first > last or first < before or not types:
             raise _invalid("the offsets of acknowledgements must ascend, and each needs a type")
         if len(types) > 1 and len(types) != last - first + 1:

@@ -28,7 +28,9 @@ from flowlog.wire.schema import api_name, message_schema
 from .context import Api, Body, RequestContext
 from .parked import Parked
 
-PRODUCE, FETCH, SHARE_FETCH = 0, 1, 78
+PRODUCE = 0
+FETCH = 1
+SHARE_FETCH = 78
 BETWEEN_BROKERS: Final = frozenset({27, 83, 84, 85, 86, 87})
 """Transaction markers and the state of share groups, besides the APIs that are `is_for_nodes`."""
 BROKER_CLIENT_ID: Final = re.compile(r"broker-\d+-|raft-client-\d+$")
@@ -38,7 +40,8 @@ THROTTLE_FIELD: Final = "throttle_time_ms"
 
 def limits_of(context: RequestContext) -> Mapping[str, Limit]:
     """The client's limits, by quota. Another broker has none."""
-    services, client_id = context.services, context.client_id or ""
+    services = context.services
+    client_id = context.client_id or ""
     limits = services.rate_limits.limits_of(context.client.principal.partition(":")[2], client_id)
     if limits and BROKER_CLIENT_ID.match(client_id) and _may_be_broker(context):
         return {}
@@ -120,7 +123,8 @@ def admit_mutation(context: RequestContext, partition_count: int, *, may_refuse:
     """
     if (limit := limits_of(context).get(MUTATIONS)) is None:
         return
-    rate_limits, now_ms = context.services.rate_limits, context.services.clock.monotonic_ms()
+    rate_limits = context.services.rate_limits
+    now_ms = context.services.clock.monotonic_ms()
     if not may_refuse:
         _mute(context, MUTATIONS, rate_limits.mutate(limit, partition_count, now_ms))
     elif debt_ms := rate_limits.mutate(limit, 0, now_ms):
@@ -157,7 +161,8 @@ def metered(api: Api, context: RequestContext, size_bytes: int) -> Api:
 
 def pass_on_throttle(header: RequestHeader, answer: bytes, context: RequestContext) -> None:
     """Mute the client for as long as the controller's answer to a forwarded request says."""
-    key, version = header.api_key, header.api_version
+    key = header.api_key
+    version = header.api_version
     if message_schema(api_name(key), version, "response").fields[0].name == THROTTLE_FIELD:
         start = len(response_start(key, version, 0, 0)) - SIZE_BYTES
         throttle_ms = int.from_bytes(answer[start : start + 4], signed=True)
@@ -172,7 +177,9 @@ class _Meter:
     """
 
     def __init__(self, api: Api, context: RequestContext, limit: Limit | None) -> None:
-        self._api, self._context, self._limit = api, context, limit
+        self._api = api
+        self._context = context
+        self._limit = limit
         self._is_fetch = api.key in (FETCH, SHARE_FETCH)
 
     def timed[T](self, step: Callable[..., T], *arguments: Any) -> T:
@@ -215,7 +222,8 @@ class _Meter:
 
     def _record_time(self) -> None:
         client = self._context.client
-        spent_s, client.unrecorded_s = client.unrecorded_s, 0.0
+        spent_s = client.unrecorded_s
+        client.unrecorded_s = 0.0
         _record(self._context, self._limit, spent_s * 100)
         if not self._is_fetch:
             _mute_if_over(self._context, self._limit)
@@ -237,6 +245,8 @@ class _Meter:
             except StopIteration as end:
                 return end.value
             try:
-                resume, value = steps.send, (yield awaited)
+                value = yield awaited
+                resume = steps.send
             except BaseException as error:  # A cancellation is the handler's to deal with.
-                resume, value = steps.throw, error
+                resume = steps.throw
+                value = error

@@ -216,7 +216,8 @@ class SharePartition:
                 if part.type is AcknowledgeType.RENEW:
                     run.locked_until_ms = now_ms + limits.lock_duration_ms
                 else:
-                    run.change, run.outcome = change, outcome_of(run, part.type, limits)
+                    run.outcome = outcome_of(run, part.type, limits)
+                    run.change = change
                     self._changes = change
         return self._changes == change
 
@@ -279,7 +280,9 @@ class SharePartition:
 
     def _when_written(self) -> tuple[int, int]:
         """The start offset and the count of final records after it, once all changes apply."""
-        start_offset, complete_count, is_start = self.start_offset, 0, True
+        start_offset = self.start_offset
+        complete_count = 0
+        is_start = True
         for run in self.runs:
             state = run.state if run.change == NO_CHANGE else run.outcome
             if state in FINAL:
@@ -297,7 +300,8 @@ class SharePartition:
         After a failed write, members keep their records until the locks expire.
         """
         assert self._writing is not None, "no write was begun"
-        last, self._writing = self._writing, None
+        last = self._writing
+        self._writing = None
         freed = False
         self._needs_full_write = not is_written
         for run in self.runs:
@@ -313,7 +317,8 @@ class SharePartition:
 
     def _roll_back(self, run: Run) -> None:
         assert run.state == ACQUIRED, run
-        run.change, run.outcome = NO_CHANGE, AVAILABLE
+        run.change = NO_CHANGE
+        run.outcome = AVAILABLE
         until_ms = run.locked_until_ms
         if self._locks_end_ms is None or until_ms < self._locks_end_ms:
             self._locks_end_ms = until_ms

@@ -77,14 +77,17 @@ class Run:
         assert self.state == AVAILABLE, self
         self.state = ACQUIRED
         self.delivery_count += 1
-        self.member_id, self.locked_until_ms = member_id, locked_until_ms
+        self.member_id = member_id
+        self.locked_until_ms = locked_until_ms
 
     def settle(self, state: int) -> None:
         """Set the state and clear the lock; also archives records that no longer exist."""
         assert not self.is_final, (self, state)
         self.state = state
-        self.member_id, self.locked_until_ms = "", 0
-        self.change, self.outcome = NO_CHANGE, AVAILABLE
+        self.member_id = ""
+        self.locked_until_ms = 0
+        self.change = NO_CHANGE
+        self.outcome = AVAILABLE
 
     def may_join(self, after: Run) -> bool:
         """Whether this run can be merged with the next."""

@@ -202,7 +202,9 @@ def decode(entry: CoordinatorRecord) -> StateRecord | None:
 
 
 def _key(kind: int, key: SharePartitionKey) -> bytes:
-    group, topic, partition = string(key.group_id), key.topic_id.bytes, integer(key.partition, 4)
+    group = string(key.group_id)
+    topic = key.topic_id.bytes
+    partition = integer(key.partition, 4)
     return integer(kind, 2) + group + topic + partition
 
 

@@ -68,7 +68,8 @@ class CommittedBatches:
                 in_doubt.update(begun.values())
             next_offset = batch.next_offset
             if batch.is_control:
-                first, marker = begun.pop(batch.producer_id, None), read_end_marker(batch)
+                first = begun.pop(batch.producer_id, None)
+                marker = read_end_marker(batch)
                 if first is not None and first not in in_doubt and marker is not None:
                     outcomes[first] = marker.type
             elif batch.is_transactional:

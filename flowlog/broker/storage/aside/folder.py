@@ -122,7 +122,8 @@ def survey(files: ReadableFiles, path: str, key: tuple[UUID, int]) -> Aside:
         ).topic
     except FileNotFoundError, CorruptCheckpointError:
         topic = str(key[0])
-    epochs, end_offset = LeaderEpochCache(), 0
+    epochs = LeaderEpochCache()
+    end_offset = 0
     start_offset = None
     for batch in _intact_batches(files, path):
         epochs.assign(batch.leader_epoch, batch.base_offset)
@@ -150,7 +151,8 @@ def _intact_batches(files: ReadableFiles, path: str) -> Iterator[RecordBatchView
     """Damage is skipped, as recovery does it."""
     for base_offset, segment in segment_files(files, path):
         with closing(files.open(segment)) as file:
-            size_bytes, next_offset = file.size_bytes(), base_offset
+            size_bytes = file.size_bytes()
+            next_offset = base_offset
             position: int | None = 0
             while position is not None:
                 for item in scan(file, size_bytes, start=position):

@@ -175,7 +175,8 @@ class AsideStore:
 
 def mark_deleted(files: FileSystem, aside: Aside) -> str:
     """Rename the folder, so that a crash cannot leave a part of it; return the new path."""
-    directory, key = aside.path.rpartition("/")[0], (aside.topic_id, aside.partition)
+    directory = aside.path.rpartition("/")[0]
+    key = (aside.topic_id, aside.partition)
     path = _free_path(files, directory, key, names.DELETED_SUFFIX)
     files.rename(aside.path, path)
     return path

@@ -98,7 +98,8 @@ class BatchCleaner:
         return None if self._has_expired(batch) else batch.encoded
 
     def _kept_ms(self, batch: RecordBatchView) -> int:
-        kept_ms, markers_ms = self._job.delete_retention_ms, self._job.markers_kept_ms
+        kept_ms = self._job.delete_retention_ms
+        markers_ms = self._job.markers_kept_ms
         return min(kept_ms, markers_ms) if batch.is_control and markers_ms is not None else kept_ms
 
     def _has_expired(self, batch: RecordBatchView) -> bool:
@@ -156,7 +157,8 @@ class BatchCleaner:
         *,
         gets_horizon: bool,
     ) -> bytes:
-        attributes, base_ms = batch.attributes, batch.base_timestamp_ms
+        attributes = batch.attributes
+        base_ms = batch.base_timestamp_ms
         if gets_horizon:
             attributes |= DELETE_HORIZON_BIT
             base_ms = self._job.now_ms + self._kept_ms(batch)

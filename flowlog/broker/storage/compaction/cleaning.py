@@ -105,7 +105,8 @@ class CleanedSegment:
                 self._files.remove(path)
 
     def _close_log(self) -> None:
-        log, self._log = self._log, None
+        log = self._log
+        self._log = None
         if log is not None:
             log.close()
 

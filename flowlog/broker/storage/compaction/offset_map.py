@@ -89,7 +89,8 @@ def _note_dense(records: bytes, base: int, latest: dict[bytes, int]) -> int:
 
     Offset deltas up to 63 take one byte, up to 8,191 two, up to 1,048,575 three.
     """
-    position, end = 0, len(records)
+    position = 0
+    end = len(records)
     for first, behind, delta_bytes in _DELTA_SIZES:
         for code in range(base + 2 * first, base + 2 * behind, 2):
             if position >= end:
@@ -138,7 +139,8 @@ def walk_chosen(records: bytes, chosen: Iterable[int]) -> Iterator[Walked]:
     Raises:
         CorruptBatchError: the records are malformed or too few.
     """
-    position, at = 0, 0
+    position = 0
+    at = 0
     try:
         for place in chosen:
             while at < place:

@@ -79,7 +79,8 @@ class FreeSpace:
     def ran_out(self) -> None:
         """A write ran out of space despite the count; check again before the next one."""
         self._become(is_full=True)
-        self._room_bytes, self._until_ms = -1, 0
+        self._room_bytes = -1
+        self._until_ms = 0
 
     def _check(self, size_bytes: int, now_ms: int) -> None:
         is_recent = 0 <= self._until_ms - now_ms <= CHECK_INTERVAL_WHILE_FULL_MS

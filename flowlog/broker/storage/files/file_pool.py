@@ -171,5 +171,6 @@ class PooledFile:
     def drop_descriptor(self) -> None:
         assert self.descriptor is not None, self.path
         assert not self.pins, self.path
-        file, self.descriptor = self.descriptor, None
+        file = self.descriptor
+        self.descriptor = None
         file.close()

@@ -47,7 +47,8 @@ def unshare(fd: int, position: int) -> None:
     if not 0 < position < _sent_end(fd):  # A cut at 0 drops whole pages, and changes none.
         return
     path = os.readlink(f"/proc/self/fd/{fd}")
-    mode, temporary = os.stat(path).st_mode, path + TEMPORARY_SUFFIX
+    mode = os.stat(path).st_mode
+    temporary = path + TEMPORARY_SUFFIX
     with ExitStack() as opened:
         directory = os.open(os.path.dirname(path), os.O_RDONLY)
         opened.callback(os.close, directory)

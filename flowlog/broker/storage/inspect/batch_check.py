@@ -67,9 +67,11 @@ class OffsetCheck:
 
     def start_segment(self, base_offset: int) -> str:
         """What is wrong with a segment's base offset; "" if nothing is."""
-        expected, self.next_offset = self.next_offset, base_offset
+        expected = self.next_offset
+        self.next_offset = base_offset
         is_expected = self._is_unsure or base_offset == self._alternative
-        self._alternative, self._is_unsure = None, False
+        self._alternative = None
+        self._is_unsure = False
         if expected is None or base_offset == expected or is_expected:
             return ""
         if base_offset < expected:
@@ -135,7 +137,8 @@ class EpochCheck:
 
     def on_batch(self, header: RecordBatchView) -> str:
         """What is wrong with a batch's leader epoch; "" if nothing, or if just reported."""
-        epoch, latest = header.leader_epoch, self._latest
+        epoch = header.leader_epoch
+        latest = self._latest
         self._first_offsets.setdefault(epoch, header.base_offset)
         self._latest = max(epoch, latest)
         if epoch < latest:

@@ -117,7 +117,8 @@ class TimeIndexCheck:
         self._largest_ms = NO_TIMESTAMP
 
     def on_batch(self, batch: ScannedBatch) -> Iterator[Finding]:
-        last_offset, max_timestamp_ms = batch.header.last_offset, batch.header.max_timestamp_ms
+        last_offset = batch.header.last_offset
+        max_timestamp_ms = batch.header.max_timestamp_ms
         is_largest = max_timestamp_ms > self._largest_ms
         self._largest_ms = max(self._largest_ms, max_timestamp_ms)
         while self._open and self._open[-1].last_offset <= last_offset:
@@ -217,13 +218,16 @@ class SegmentCheck:
             yield from self._open_indexes(indexes, base_offset, is_empty=not size_bytes)
         is_whole = True
         self._transactions.start_segment(base_offset)
-        good_to, is_lost = base_offset, False
+        good_to = base_offset
+        is_lost = False
         start: int | None = 0
         while start is not None:
-            items, start = self._scan(file, size_bytes, is_growing, start), None
+            items = self._scan(file, size_bytes, is_growing, start)
+            start = None
             for item in items:
                 if isinstance(item, Unreadable):
-                    is_whole, is_lost = False, True
+                    is_whole = False
+                    is_lost = True
                     self.has_unknown = True
                     self.offsets.on_damage(None)
                     self._transactions.on_damage()

@@ -51,7 +51,8 @@ class RecentBatches:
 
     def shared(self, position: int, max_bytes: int) -> list[memoryview]:
         """The batches from this position on that are in memory, up to the first that is not."""
-        batches, end = [], position + max_bytes
+        batches = []
+        end = position + max_bytes
         while self._shared and (batch := self._shared.get(position)) is not None:
             position += len(batch)
             if position > end:
@@ -69,7 +70,8 @@ class RecentBatches:
         empty extent if a limit leaves nothing.
         """
         assert start_offset >= self.start_offset, (start_offset, self.start_offset)
-        ends, positions = self.ends, self.positions
+        ends = self.ends
+        positions = self.positions
         first = bisect_right(ends, start_offset)
         if first == len(ends):
             return None
@@ -143,7 +145,8 @@ class CheckedExtents:
         if first < behind:
             start = min(start, self._starts[first])
             if self._ends[behind - 1] > end:
-                end, next_offset = self._ends[behind - 1], self._next_offsets[behind - 1]
+                end = self._ends[behind - 1]
+                next_offset = self._next_offsets[behind - 1]
         self._starts[first:behind] = [start]
         self._ends[first:behind] = [end]
         self._next_offsets[first:behind] = [next_offset]

@@ -83,7 +83,8 @@ def _check_batches(data: bytes, at: int, end: int, next_offset: int) -> tuple[in
     `data` starts at position `at` of its file; no batch may reach beyond `end`.
     """
     view = memoryview(data)
-    size_bytes, position = len(data), 0
+    size_bytes = len(data)
+    position = 0
     while size_bytes - position >= HEADER_BYTES:
         base_offset, length, magic, crc, last_offset_delta = _START.unpack_from(data, position)
         size = LENGTH_PREFIX_BYTES + length
@@ -160,7 +161,8 @@ class RangeCheck:
     @classmethod
     def in_doubt(cls, segment: LogSegment) -> Self:
         """A check of a whole segment that is known to be inconsistent."""
-        size_bytes, next_offset = segment.size_bytes, segment.next_offset
+        size_bytes = segment.size_bytes
+        next_offset = segment.next_offset
         return cls(
             segment,
             0,
@@ -381,7 +383,8 @@ def _end_by_index(
     limit = first.position + max_bytes
     boundary, last_offset = segment.indexes()[0].last_boundary(limit)
     if boundary < first.end:
-        boundary, last_offset = first.end, None
+        boundary = first.end
+        last_offset = None
     for located in walk_headers(segment.log, boundary, end):
         if last_offset is not None and located.position == boundary:
             _check_entry(located, last_offset)

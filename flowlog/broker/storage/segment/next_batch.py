@@ -53,7 +53,8 @@ class NextBatch:
 
     def find(self, damaged: int) -> Next:
         """Find the next valid batch after the corrupt one at position `damaged`."""
-        position, size = damaged, self._size_at(damaged)
+        position = damaged
+        size = self._size_at(damaged)
         while size is not None:
             position += size
             if position == self._end:
@@ -73,7 +74,10 @@ class NextBatch:
         base_offset, _, magic, wanted_crc, _ = _START.unpack_from(head)
         has_header = magic == MAGIC and self._next_offset <= base_offset < self._bound_offset
         claimed_end = damaged + (self._size_at(damaged) or self._end)
-        crc, crc_end, inside, behind = 0, damaged + ATTRIBUTES_POSITION, False, None
+        crc = 0
+        crc_end = damaged + ATTRIBUTES_POSITION
+        inside = False
+        behind = None
         for position in self._candidates(damaged + HEADER_BYTES):
             if not has_header:
                 if self._is_good(position):
@@ -81,7 +85,8 @@ class NextBatch:
                 continue
             if behind is not None and position - behind > PROOF_BYTES:
                 return Next(behind)
-            crc, crc_end = crc_of_file(self._file, crc_end, position, crc), position
+            crc = crc_of_file(self._file, crc_end, position, crc)
+            crc_end = position
             if crc == wanted_crc:
                 return Next(position) if self._is_good(position) else self.find(position)
             if behind is None and (position >= claimed_end or not inside):

@@ -170,7 +170,8 @@ class LogSegment:
             self._bytes_since_index += batch.size_bytes
             position += batch.size_bytes
             self.recent.append(last_offset + 1, position)
-        self.size_bytes, self.next_offset = position, last_offset + 1
+        self.size_bytes = position
+        self.next_offset = last_offset + 1
         if self.first_timestamp_ms is None:
             self.first_timestamp_ms = batches[0].max_timestamp_ms
 
@@ -238,7 +239,8 @@ class LogSegment:
         files = self._environment.files
         offset_data = read_file(files, self.path(OFFSET_INDEX))
         time_data = read_file(files, self.path(TIME_INDEX))
-        base_offset, size_bytes = self.base_offset, self.size_bytes
+        base_offset = self.base_offset
+        size_bytes = self.size_bytes
         offset_index = OffsetIndex.decode(base_offset, offset_data, log_size_bytes=size_bytes)
         time_index = TimeIndex.decode(base_offset, time_data)
         for index in (offset_index, time_index):
@@ -355,7 +357,8 @@ class LogSegment:
 
     def start_scan(self, start: ScanStart) -> None:
         """Reset the segment's state to `start`; `note_scanned` rebuilds the rest batch by batch."""
-        self.next_offset, self.size_bytes = start.next_offset, start.position
+        self.next_offset = start.next_offset
+        self.size_bytes = start.position
         self.checked.clear()
         self.damaged = []
         self.first_timestamp_ms = None
@@ -384,7 +387,8 @@ class LogSegment:
         """Adopt the results of a scan; the file may have grown meanwhile."""
         for located in walk_headers(self.log, found.size_bytes, self.size_bytes):
             found.note_scanned(located, index_interval_bytes=index_interval_bytes)
-        self._indexes, self._largest = found._indexes, found._largest
+        self._indexes = found._indexes
+        self._largest = found._largest
         self._bytes_since_index = found._bytes_since_index
         self.first_timestamp_ms = found.first_timestamp_ms
         self.damaged = found.damaged
@@ -415,7 +419,8 @@ class LogSegment:
         offset_index.truncate(position)
         time_index.truncate(next_offset)
         self.transactions.truncate(next_offset)
-        self.size_bytes, self.next_offset = position, next_offset
+        self.size_bytes = position
+        self.next_offset = next_offset
         self.recent = RecentBatches(next_offset, position)
         last_indexed = offset_index.positions[-1] if len(offset_index) else 0
         self._bytes_since_index = position - last_indexed

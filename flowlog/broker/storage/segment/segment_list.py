@@ -97,7 +97,8 @@ class SegmentList:
 
     def replace_all(self, segment: LogSegment) -> list[LogSegment]:
         """Start over with one segment; return the old ones."""
-        removed, self._segments = self._segments, [segment]
+        removed = self._segments
+        self._segments = [segment]
         self._bases = [segment.base_offset]
         self.active = segment
         return removed

@@ -142,7 +142,8 @@ class SegmentScan:
             segment.damaged.append(
                 DamagedRange(segment.size_bytes, self.size_bytes, segment.next_offset, end_offset)
             )
-        segment.size_bytes, segment.next_offset = self.size_bytes, end_offset
+        segment.size_bytes = self.size_bytes
+        segment.next_offset = end_offset
         segment.finish_scan()
         segment.checked.add(self._start_position, segment.size_bytes, end_offset)
 
@@ -179,7 +180,8 @@ class SegmentScan:
         return bound if self._end_offset is None else min(bound, self._end_offset)
 
     def _check(self, located: Located) -> None:
-        header, held = located.header, self._held
+        header = located.header
+        held = self._held
         next_offset = self.segment.next_offset if held is None else held.header.next_offset
         if header.last_offset_delta < 0:
             raise CorruptBatchError(f"offset {header.base_offset} does not ascend")
@@ -204,7 +206,8 @@ class SegmentScan:
                 self._held = None
 
     def _check_end(self) -> None:
-        held, end_offset = self._held, self._end_offset
+        held = self._held
+        end_offset = self._end_offset
         if held is not None and end_offset is not None and held.header.next_offset > end_offset:
             self._held = None
             if self._damaged_from is None:
@@ -212,7 +215,8 @@ class SegmentScan:
             raise CorruptBatchError(f"offset {held.header.last_offset} precedes {end_offset}")
 
     def _take_held(self) -> None:
-        held, segment = self._held, self.segment
+        held = self._held
+        segment = self.segment
         if held is None:
             return
         header = held.header

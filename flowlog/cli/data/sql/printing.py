@@ -35,7 +35,9 @@ class Printer:
         self.form = form
         self.row_count = 0
         """The number of rows in the last result."""
-        self._session, self._out, self._keeps_formulas = session, out, keeps_formulas
+        self._session = session
+        self._out = out
+        self._keeps_formulas = keeps_formulas
         self._is_shown = out is sys.stdout.buffer and sys.stdout.isatty()
         self._can_rewrite = can_rewrite
         self.has_written = False
@@ -45,7 +47,8 @@ class Printer:
 
         In a file, the result starts again if a late record needs other columns.
         """
-        position, had_written = self._out.tell() if self._can_rewrite else 0, self.has_written
+        position = self._out.tell() if self._can_rewrite else 0
+        had_written = self.has_written
         while True:
             try:
                 return self._run(query)
@@ -75,7 +78,8 @@ class Printer:
 
     def follow(self, query: Query) -> None:
         """Write a query's results as records arrive, until Ctrl-C."""
-        writer, numbers = self._writer(), count(1)
+        writer = self._writer()
+        numbers = count(1)
 
         def show(result: Result, is_whole: bool) -> None:
             if is_whole and self._is_shown:

@@ -53,7 +53,8 @@ class Shell:
     """
 
     def __init__(self, session: Session, printer: Printer) -> None:
-        self._session, self._printer = session, printer
+        self._session = session
+        self._printer = printer
         self._completer = SqlCompleter(session)
 
     def run(self) -> None:

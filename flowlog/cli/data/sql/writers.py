@@ -46,7 +46,8 @@ class Writer:
 
     def __init__(self, out: IO[bytes], style: Style) -> None:
         self.row_count = 0
-        self._out, self._style = out, style
+        self._out = out
+        self._style = style
         self._names: list[str] = []
 
     def write(self, result: Result) -> None:
@@ -73,7 +74,8 @@ def _unique(names: Sequence[str]) -> list[str]:
     """The names, with a number after each repeat: a join may give two columns one name."""
     unique: list[str] = []
     for name in names:
-        candidate, count = name, 0
+        candidate = name
+        count = 0
         while candidate in unique or (count and candidate in names):
             count += 1
             candidate = f"{name}_{count}"

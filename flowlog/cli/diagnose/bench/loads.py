@@ -103,7 +103,8 @@ def file_payloads(path: str, delimiter: str, *, seed: int = 0) -> Iterator[bytes
         data = read_text(path, max_bytes=PAYLOAD_FILE_MAX_BYTES).encode()
         separator = delimiter.replace("\r\n", "\n").replace("\r", "\n")
     except EncodingError:  # Binary payloads are sent as they are.
-        data, separator = read_bytes(path, max_bytes=PAYLOAD_FILE_MAX_BYTES), delimiter
+        data = read_bytes(path, max_bytes=PAYLOAD_FILE_MAX_BYTES)
+        separator = delimiter
     pieces = [piece for piece in data.split(separator.encode()) if piece]
     if not pieces:
         raise ConfigError(f"{path} has no payloads", hint="one a line; see --payload-delimiter")
@@ -217,7 +218,8 @@ class ProduceLoad:
         if seconds < self._interval_s:
             return
         window = self._window
-        self._window, self._window_started_s = Latencies(0), now_s
+        self._window = Latencies(0)
+        self._window_started_s = now_s
         mean_ms = 1000 * window.total_s / max(1, window.count)
         self._report(
             f"{window.count:,} records, {window.count / seconds:,.0f} records/s, "
@@ -294,7 +296,8 @@ def _drain(
             break
         if now_s - window_s >= interval_s:
             report(f"{count:,} records, {(count - reported) / (now_s - window_s):,.0f} records/s")
-            reported, window_s = count, now_s
+            reported = count
+            window_s = now_s
     return count, size_bytes, last_s
 
 

@@ -201,7 +201,8 @@ def check_workers(activity: AppActivity, app: str, has_run: bool) -> Iterator[Fi
             hint = "a call does not return; the worker's log has its line. Give it a timeout"
             yield Finding("workers", "failed", f"{name} is not ready: {reason}", hint)
         elif reason:
-            hint, command = "watch its progress", f"flowlog app top {activity.app}"
+            hint = "watch its progress"
+            command = f"flowlog app top {activity.app}"
             yield Finding("workers", "warning", f"{name} is not ready: {reason}", hint, command)
         else:
             ready_count += 1
@@ -289,7 +290,8 @@ def check_calls(activity: AppActivity, before: AppActivity) -> Iterator[Finding]
     pauses = {calls.step: calls for calls in (*before.calls, *activity.calls) if calls.pause_s}
     command = f"flowlog app top {activity.app}"
     for calls in activity.calls:
-        facts, hint = [], ""
+        facts = []
+        hint = ""
         if calls.waiting:
             waited = short_duration(calls.waited_s)
             facts.append(f"{plural(calls.waiting, 'record')} waiting, the first for {waited}")
@@ -345,7 +347,8 @@ def check_errors(activity: AppActivity, app: str, *, now_ms: int) -> Iterator[Fi
         place = f" ({last.place})" if last.place else ""
         message = f"{failed} failed in {name} {SINCE}, the last with {last.error}{place}"
         if last.outcome == "dead_letters":
-            hint, command = "fix the cause, then replay them", f"flowlog dlq list {app}"
+            hint = "fix the cause, then replay them"
+            command = f"flowlog dlq list {app}"
         else:
             hint = "they were skipped; on_error=fl.dlq() would keep them"
             command = f"flowlog app top {app} --once -o wide"
@@ -385,13 +388,15 @@ def check_steps(activity: AppActivity, app: str) -> Finding:
 
 def check_connector(row: Row, app: str) -> Finding:
     """Whether a connector reaches the other side, keeps up, and takes all rows."""
-    name, top = f"{row['kind']} {row['connector']}", f"flowlog app top {app}"
+    name = f"{row['kind']} {row['connector']}"
+    top = f"flowlog app top {app}"
     if (failing_s := row.get("failing_s", 0)) >= FAILING_S:
         reason = row["error"] or "the worker's log has the error"
         message = f"{name} is retrying: {reason} (for {short_duration(failing_s)})"
         return Finding("connectors", "failed", message, f"check {row['description']}", top)
     if row["state"] in ("retrying", "failed"):
-        message, hint = f"{name} is {row['state']}: {row['error']}", f"check {row['description']}"
+        message = f"{name} is {row['state']}: {row['error']}"
+        hint = f"check {row['description']}"
         return Finding("connectors", "failed", message, hint, top)
     if (stalled_s := row.get("stalled_s", 0)) >= STALLED_S:
         waited = f"it has waited {short_duration(stalled_s)} for {row['description']}"

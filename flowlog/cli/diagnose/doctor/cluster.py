@@ -49,8 +49,10 @@ def check_health(cluster: Cluster) -> Iterator[Finding]:
     before_ms = clock.now_ms()
     with closing(ClusterAdmin(cluster.settings)) as admin:
         state = admin.describe()
-        stalled, links = admin.stalled_moves(state), admin.links(state.brokers)
-    after_ms, cluster_ms = clock.now_ms(), state.quorum.time_ms if state.quorum else None
+        stalled = admin.stalled_moves(state)
+        links = admin.links(state.brokers)
+    after_ms = clock.now_ms()
+    cluster_ms = state.quorum.time_ms if state.quorum else None
     problems = state.problems(after_ms, links) + stalled
     are_all_running = all(broker.node_id in links.running for broker in state.brokers)
     is_only_cut = are_all_running and bool(links.cut())
@@ -164,13 +166,15 @@ def _default_retention(cluster: Cluster, node: int) -> dict[str, str]:
 
 def check_transactions(cluster: Cluster) -> Iterator[Finding]:
     """Look for hanging transactions, as `flowlog txn find-hanging` does."""
-    now_ms, limit_ms = SystemClock().now_ms(), round(MAX_TIMEOUT_S * 1000)
+    now_ms = SystemClock().now_ms()
+    limit_ms = round(MAX_TIMEOUT_S * 1000)
     admin = TransactionAdmin(cluster)
     hanging = admin.find_hanging(now_ms=now_ms, max_timeout_ms=limit_ms)
     if not hanging:
         yield Finding("transactions", "ok", "no transaction hangs")
     for transaction in hanging[:NAMES_SHOWN]:
-        (topic, partition), offset = transaction.state.partition, transaction.state.start_offset
+        topic, partition = transaction.state.partition
+        offset = transaction.state.start_offset
         yield Finding(
             "transactions",
             "failed",

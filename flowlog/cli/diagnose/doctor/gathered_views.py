@@ -55,12 +55,14 @@ def check_views_task(
     """A finding if a worker has run the views' task in both readings. `inputs`: see `input_rows`."""
     earlier = {worker.report.run_id: worker.report for worker in before.workers if worker.report}
     for worker in activity.workers:
-        report, worker_share = worker.report, worker.busy_share
+        report = worker.report
+        worker_share = worker.busy_share
         if report is None or worker_share is None or report.hanging_call:
             continue
         if not (_runs_views(report) and _runs_views(first := earlier[report.run_id])):
             continue
-        steps, busy_s = gathered_steps(report.graph), _busy_s(first, report)
+        steps = gathered_steps(report.graph)
+        busy_s = _busy_s(first, report)
         # Commits take their time for all tasks at once, so it is shared out like that of the steps.
         share = (
             worker_share

@@ -46,7 +46,8 @@ def _libraries() -> Iterator[Finding]:
         try:
             import_module(name)
         except Exception as error:  # A compiled library may fail in any way.
-            is_complete, package = False, name.replace("_", "-")
+            is_complete = False
+            package = name.replace("_", "-")
             message = f"{package} cannot be loaded: {error}"
             command = f"pip install --force-reinstall {package}"
             yield Finding("libraries", "failed", message, "install it again", command)

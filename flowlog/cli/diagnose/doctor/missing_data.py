@@ -60,7 +60,8 @@ def check_left_out(activity: AppActivity) -> Iterator[Finding]:
 
 def check_letters(admin: Admin, app: str, topology: Topology | None) -> Iterator[Finding]:
     """One finding for each topic with open dead letters that are past half of its retention."""
-    store, now_ms = AppLetters(admin, app, topology), admin.clock.now_ms()
+    store = AppLetters(admin, app, topology)
+    now_ms = admin.clock.now_ms()
     letters = store.read(offsets_max=LETTER_OFFSETS) if store.topics else []
     records = [letter.record for letter in letters if not letter.is_settled]
     for topic in sorted({record.topic for record in records}):

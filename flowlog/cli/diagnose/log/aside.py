@@ -77,7 +77,9 @@ def export_command(folder: str, undecided: bool) -> None:
 
     from .records import MAX_DECOMPRESSED_BYTES
 
-    chosen, aside, output = options.current(), _folder(folder), utf8_stdout()
+    chosen = options.current()
+    aside = _folder(folder)
+    output = utf8_stdout()
     batches = CommittedBatches(ReadOnlyFiles(), aside, _in_directory(os.path.dirname(aside.path)))
     count = unsure_count = 0
     for batch in batches.read(with_undecided=undecided):
@@ -124,7 +126,8 @@ def discard_command(folders: tuple[str, ...], execute: bool) -> None:
     from flowlog.broker.storage.aside.store import mark_deleted
     from flowlog.broker.storage.files.os_file_system import OsFiles
 
-    chosen, files = options.current(), OsFiles()
+    chosen = options.current()
+    files = OsFiles()
     asides = list({aside.path: aside for aside in map(_folder, folders)}.values())
     _print(asides)
     if not execute:
@@ -141,7 +144,8 @@ def _in_directory(path: str) -> list[Aside]:
     from flowlog.broker.storage.inspect.directory_facts import is_data_directory
     from flowlog.broker.storage.lenient_scan import ReadOnlyFiles
 
-    files, real = ReadOnlyFiles(), os.path.realpath(user_path(path))
+    files = ReadOnlyFiles()
+    real = os.path.realpath(user_path(path))
     asides = find_aside(files, real) if os.path.isdir(real) else []
     if not asides and not (os.path.isdir(real) and is_data_directory(files, real)):
         raise ConfigError(f"{path} is not a data directory", hint="give the broker's --data-dir")

@@ -40,7 +40,8 @@ class ClassicMember(Member):
         """`from_the_end`: for the assignor, whenever this member is the leader."""
         super().__init__(*arguments, **options)
         self._from_the_end = from_the_end
-        self._session_timeout_s, self._heartbeat_s = session_timeout_s, heartbeat_s
+        self._session_timeout_s = session_timeout_s
+        self._heartbeat_s = heartbeat_s
         self._wants_new_id = False
         self._start_over()
 
@@ -66,7 +67,8 @@ class ClassicMember(Member):
             if self._owned is None:
                 self._join()
                 return
-            owned, self._owned = self._owned, None
+            owned = self._owned
+            self._owned = None
             self._post(Revoke(owned))
         self._wait(self._heartbeat_s, lambda: self._must_join and self._is_settled)
         if not (self._must_join and self._is_settled and self._owned is None):

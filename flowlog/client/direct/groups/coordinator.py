@@ -21,7 +21,9 @@ class Coordinator:
 
     def __init__(self, brokers: Brokers, group: str, pump: Callable[[float], object]) -> None:
         """`pump`: waits up to so many seconds in `Brokers.pump`. It may raise to end a call."""
-        self._brokers, self._group, self._pump = brokers, group, pump
+        self._brokers = brokers
+        self._group = group
+        self._pump = pump
         self._attempt: Attempt | None = None
 
     def call(self, request: Any, versions: Range, check: Check | None, *, timeout_s: float) -> Any:
@@ -53,7 +55,8 @@ class Coordinator:
         """An entry for each partition. It waits for the transactions that hold one."""
         request = offsets_request(self._group, parts, is_stable=True)
         needs = Permission("Describe", "group", self._group), Permission("Describe", "topic")
-        check, end_s = checking("read the committed offsets", *needs), time.monotonic() + timeout_s
+        check = checking("read the committed offsets", *needs)
+        end_s = time.monotonic() + timeout_s
         while True:
             try:
                 left_s = max(RETRY_S, end_s - time.monotonic())

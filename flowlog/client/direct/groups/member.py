@@ -135,7 +135,8 @@ class Member:
         self.identity = Identity(group, "", -1)
         """The newest one."""
         self.brokers = Brokers(settings, timeout_s=timeout_s)
-        self._group, self._topics = group, sorted(topics)
+        self._group = group
+        self._topics = sorted(topics)
         self._poll_interval_s = poll_interval_s
         self._on_change = on_change
         self._coordinator = Coordinator(self.brokers, group, self._pump)
@@ -348,7 +349,8 @@ class Member:
         if self._is_closing and not self._is_leaving:
             raise _ClosingError
         self.brokers.pump(min(timeout_s, TURN_S))
-        (before_s, cpu_s), self._turned = self._turned, (time.monotonic(), time.process_time())
+        before_s, cpu_s = self._turned
+        self._turned = (time.monotonic(), time.process_time())
         duration_s = self._turned[0] - before_s
         if duration_s > (self._stall.duration_s if self._stall else STALL_S):
             self._stall = Stall(duration_s, self._turned[1] - cpu_s)

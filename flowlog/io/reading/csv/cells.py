@@ -50,7 +50,8 @@ class RowParser:
 
         A stray quote spoils only its line: the next ones are read again.
         """
-        waiting, taken = deque(lines), list[str]()
+        waiting = deque(lines)
+        taken = list[str]()
 
         def feed() -> Iterator[str]:
             while True:

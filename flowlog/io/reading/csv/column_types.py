@@ -157,7 +157,8 @@ class CsvKinds:
 
         A declaration does not make a file fail to load: if the cells do not fit it, they decide.
         """
-        kind, finder = self._declared.get(place), self._finders[place]
+        kind = self._declared.get(place)
+        finder = self._finders[place]
         inferred = finder.data_type().kind
         if place in self._may_be_text and inferred in (*_DATES, "time"):
             return None if inferred in _DATES and self._is_meant_by_options(place) else "text"
@@ -182,9 +183,11 @@ class CsvKinds:
 
     def warnings(self) -> Iterator[str]:
         """Why columns that look like numbers or times are text."""
-        table, spelled = self._table, self._table.options.spelled
+        table = self._table
+        spelled = self._table.options.spelled
         for place, finder in self._finders.items():
-            name, inferred = table.names[place] or "*", finder.data_type().kind
+            name = table.names[place] or "*"
+            inferred = finder.data_type().kind
             if (
                 inferred in _DATES
                 and self._declared_kind(place) == "text"

@@ -103,7 +103,8 @@ def has_row_names(rows: Sequence[CsvRow], separator: str) -> bool:
 
 def unique_names(names: Cells) -> list[str]:
     """The second `price` is `price_2`. A column without a name keeps "", and reserves `column_N`."""
-    unique, taken = [], {f"column_{place + 1}" for place, name in enumerate(names) if not name}
+    unique = []
+    taken = {f"column_{place + 1}" for place, name in enumerate(names) if not name}
     written = set(names)
     next_numbers: dict[str, Iterator[int]] = {}
     for name in names:

@@ -130,7 +130,9 @@ class CsvConverter:
                     " flowlog has added that for spreadsheets, export again with --keep-formulas"
                 )
             if writer.rewrite and writer.column.at in guessed:
-                (text, value), place, kind = writer.rewrite, writer.column.at, writer.column.kind
+                text, value = writer.rewrite
+                place = writer.column.at
+                kind = writer.column.kind
                 keep = self._table.options.spelled(
                     "column", f"{self._table.names[place] or '*'}=text"
                 )
@@ -192,9 +194,11 @@ class _CellWriter:
 
     def pieces(self, block: CsvBlock, errors: RowErrors) -> list[Any]:
         """This column's pieces of the rows; see `TextColumn.pieces`. Bad rows go to `errors`."""
-        cells, form = block.columns[self.column.at], self._plain_form()
+        cells = block.columns[self.column.at]
+        form = self._plain_form()
         cells = self._with_iso_times(cells, form)
-        members, problems = {}, {}
+        members = {}
+        problems = {}
         for text in cells.unmatched(form.pattern):
             try:
                 value = self._write(text)
@@ -235,7 +239,8 @@ class _CellWriter:
             self.rewrite = text, value
 
     def _plain_form(self) -> PlainForm:
-        kind, options = self.column.kind, self._table.options
+        kind = self.column.kind
+        options = self._table.options
         if kind in ("number", "float", "decimal"):
             form = number_form(self._table, self.reader.mark)
             return form._replace(quote='"') if kind == "decimal" else form
@@ -244,7 +249,8 @@ class _CellWriter:
         return PLAIN.get("aware" if kind == "datetime" and options.tz else kind, spellings.NO_FORM)
 
     def _cell_json(self, text: str) -> str | None:
-        kind, reader = self.column.kind, self.reader
+        kind = self.column.kind
+        reader = self.reader
         if _GUARDED.match(text):
             if kind in ("text", "bytes", "json"):
                 self.guarded_text = self.guarded_text or text
@@ -265,7 +271,8 @@ class _CellWriter:
 
         The file is read a second time, so that no value depends on where a worker has restarted.
         """
-        fitting, left = fitting_conventions(option, ()), EVIDENCE_ROWS
+        fitting = fitting_conventions(option, ())
+        left = EVIDENCE_ROWS
         for block in self._table.blocks():
             cells = block.columns[self.column.at]
             texts = set((without_clocks(cells) if option == "dates" else cells).texts()[:left])

@@ -121,7 +121,8 @@ class CsvTable:
             width = usual_width(parsed[self.separator])[0]
             given = options.header if isinstance(options.header, tuple) else ()
             self.written_names = list(given) or [f"column_{place + 1}" for place in range(width)]
-            self._header, self.header_line = self.written_names, header.line - 1
+            self._header = self.written_names
+            self.header_line = header.line - 1
         self.names = csv_header.unique_names(self.written_names)
 
     def warnings(self, *, knows_names: bool = False) -> Iterator[str]:
@@ -148,7 +149,9 @@ class CsvTable:
 
     def blocks(self) -> Iterator[CsvBlock]:
         """The rows below the header, without empty ones. A block has a column for each name."""
-        texts, line, rows = self._texts(), 1, list[CsvRow]()
+        texts = self._texts()
+        line = 1
+        rows = list[CsvRow]()
         arrow_bytes_min = BLOCK_BYTES
         for text, line_count in texts:
             suits_arrow = not rows and len(text) >= arrow_bytes_min
@@ -157,7 +160,8 @@ class CsvTable:
                 yield block
                 line += line_count
                 continue
-            parser, size = RowParser(self.separator, self._skips_spaces, line), 0
+            parser = RowParser(self.separator, self._skips_spaces, line)
+            size = 0
             for row in parser.rows(
                 lines_of(text), (lines_of(later_text) for later_text, _ in texts)
             ):
@@ -166,7 +170,8 @@ class CsvTable:
                     continue
                 if rows and size > 2 * BLOCK_BYTES:
                     yield self._block_of(rows)
-                    rows, size = [], 0
+                    rows = []
+                    size = 0
                 fits = len(row.cells) == len(self.names) or row.problem
                 rows.append(row if fits else self._fitted(row))
                 size += len(row.text)
@@ -208,7 +213,8 @@ class CsvTable:
         )
 
     def _texts(self) -> Iterator[tuple[bytes, int]]:
-        encoding, max_bytes = self.options.encoding, self.options.max_line_bytes
+        encoding = self.options.encoding
+        max_bytes = self.options.max_line_bytes
         return line_blocks(
             self._read(), self.name, BLOCK_BYTES, encoding=encoding, max_bytes=max_bytes
         )
@@ -230,7 +236,8 @@ class CsvTable:
 
         Separators at the end of the header or of a row make no column.
         """
-        width, count = len(self.names), len(row.cells)
+        width = len(self.names)
+        count = len(row.cells)
         if any(self.names[count:]) or any(map(str.strip, row.cells[width:])):
             return row._replace(problem=f"the row has {count} cells, and the header has {width}")
         return row._replace(cells=(row.cells + [""] * width)[:width])

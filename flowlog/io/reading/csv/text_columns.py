@@ -77,7 +77,8 @@ class TextColumn:
 
     def pieces(self, start: str, form: PlainForm, others: Mapping[str, str]) -> list[Any]:
         """What `join` takes. A cell is its entry in `others`, or else `start` and its plain form."""
-        cells, quote = self._cells, form.quote
+        cells = self._cells
+        quote = form.quote
         if form.change:
             cells = list(map(str.replace, cells, repeat(form.change[0]), repeat(form.change[1])))
         if not others:

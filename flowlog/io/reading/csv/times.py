@@ -36,7 +36,8 @@ class IsoTimes:
     """A converter of one column's times to ISO 8601, as `TextReader.moment` reads them."""
 
     def __init__(self, reader: TextReader, zone: ZoneInfo | None) -> None:
-        self._reader, self._zone = reader, zone
+        self._reader = reader
+        self._zone = zone
         remembered = lru_cache(spellings.REMEMBERED_TEXTS)
         self._day = remembered(self._read_day)
         self._parts = [

@@ -97,7 +97,8 @@ def _sink_problems(
     """
     if sink.node is None or not sink.node.backfill:
         return
-    topic, inputs = sink.topic.name, source_topics(sink.node)
+    topic = sink.topic.name
+    inputs = source_topics(sink.node)
     events = [
         aggregate.events for aggregate in topology.aggregate_topics() if aggregate.events in inputs
     ]

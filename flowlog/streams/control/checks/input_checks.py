@@ -33,7 +33,8 @@ LOST_DELETES: Final = (
 def input_problems(admin: Admin, topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     """Errors for a live version's backfills, and for the inputs that it reads from the start."""
     set_by_command = {part.topic for part in (*inventory.fresh, *inventory.foreign_offsets)}
-    keyed, tables = keyed_inputs(topology), topology.table_topics()
+    keyed = keyed_inputs(topology)
+    tables = topology.table_topics()
     # A reset deletes the definitions, and keeps the published types.
     was_reset = (
         types_topic(topology.app) in inventory.partition_counts and not inventory.definitions

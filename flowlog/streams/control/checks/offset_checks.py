@@ -125,7 +125,8 @@ def counted_again(
 
 def _state_behind(topology: Topology, start: SubTopology) -> Iterator[StoreNode]:
     """The stateful tables downstream of a sub-topology."""
-    left, seen = [start], set[int]()
+    left = [start]
+    seen = set[int]()
     while left:
         sub_topology = left.pop()
         if sub_topology.number not in seen:

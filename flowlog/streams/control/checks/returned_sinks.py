@@ -153,7 +153,8 @@ def _returned_topics(admin: Admin, topology: Topology, live: Inventory) -> Itera
 
 def _lacks_rows(admin: Admin, topology: Topology, live: Inventory, sink: DeclaredSink) -> bool:
     """For a sink that has written nothing: whether its table has rows that no backfill will write."""
-    table, topic = sink.table, sink.topic.name
+    table = sink.table
+    topic = sink.topic.name
     if (
         not table
         or topic in table.backfilled_outputs
@@ -171,7 +172,8 @@ def _had_output(admin: Admin, live: Inventory, table: StoreNode, topic: str) -> 
 
     The definitions of the version that is kept for a rollback come before the live ones.
     """
-    name, definitions = name_and_version(live.app)[0], list(live.definitions)
+    name = name_and_version(live.app)[0]
+    definitions = list(live.definitions)
     if previous := VersionLog(admin, name).refresh().previous:
         definitions[:0] = read_definitions(admin, application_id(name, previous.version))
     stores = (definition.stores.get(table.name) for definition in definitions)
@@ -212,7 +214,8 @@ def _was_resynced(admin: Admin, sink: DeclaredSink, table: StoreNode, ends: dict
 
     Any resync will do for windows, because the target may have the only copy of the expired ones.
     """
-    topic, has_windows = sink.topic.name, _has_windows(table)
+    topic = sink.topic.name
+    has_windows = _has_windows(table)
     moves = (
         ConnectorLog(admin, sink.app)
         .read()

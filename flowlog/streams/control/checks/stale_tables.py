@@ -67,7 +67,8 @@ def cleared_tables(topology: Topology, inventory: Inventory, now: Definition) ->
 
     The user has accepted this code, or it is back before the other code has processed a record.
     """
-    logged, last = logged_stale(inventory), inventory.last_logged
+    logged = logged_stale(inventory)
+    last = inventory.last_logged
     return {
         node.name
         for _, node in (() if last.stale is None else topology.stores())
@@ -86,7 +87,8 @@ def stale_after_start(
     stale = still_stale(topology, inventory, now)
     nodes = {node.name: node for _, node in topology.stores()}
     for finding in (finding for finding in findings if finding.stale_because):
-        name, reason = finding.subject, finding.stale_because
+        name = finding.subject
+        reason = finding.stale_because
         if (progress := _progress(topology, inventory, nodes[name])) == 0:
             continue
         if reason == MISSED_RECORDS or progress is None:

@@ -645,7 +645,9 @@ def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[Change
 
 def _was_removed(topology: Topology, inventory: Inventory, node: StoreNode) -> bool:
     """Whether the store's changelog has been in use, and a task has since committed without the store."""
-    changelog, has_run, later_ids = topology.changelog_of(node), False, set()
+    changelog = topology.changelog_of(node)
+    has_run = False
+    later_ids = set()
     for definition in inventory.definitions if changelog in inventory.partition_counts else ():
         if node.name in definition.stores:
             changelog_id = inventory.topic_ids.get(changelog, "")
@@ -668,7 +670,8 @@ def _not_backfilled_in_order(
 
     That is the order of a key's records if the input has only grown to multiples, but not that of time.
     """
-    topic, counts = source.node.topic.name, inventory.partition_counts
+    topic = source.node.topic.name
+    counts = inventory.partition_counts
     positions = [
         position for part, position in inventory.positions.items() if part[0] == source.topic.name
     ]
@@ -733,7 +736,8 @@ def _changed(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
     yield from row_problems(topology, inventory, now)
     migrated = migrated_tables(topology, before, now)
     for change in changes:
-        name, detail = change.store, change.detail
+        name = change.store
+        detail = change.detail
         start = f"{name} has changed, but its state was computed with"
         if change.kind == "wiring" and detail == Gathered().text:
             if not ungathered_views(topology):  # Their rebuild includes the tables after them.

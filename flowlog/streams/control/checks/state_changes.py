@@ -50,7 +50,8 @@ def migrated_tables(topology: Topology, before: Definition, now: Definition) -> 
 
 def has_other_code(topology: Topology, positions: Mapping[TopicPart, TaskPosition]) -> bool:
     """Whether a task was last committed by code that lacks the app's migrations."""
-    wanted, topics = migrations_id(topology), topology.source_topics()
+    wanted = migrations_id(topology)
+    topics = topology.source_topics()
     committed_ids = (
         position.migrations for (topic, _), position in positions.items() if topic in topics
     )
@@ -91,7 +92,8 @@ def row_problems(
     topology: Topology, inventory: Inventory, now: Definition
 ) -> Iterator[ChangeFinding]:
     """The errors for migrations, and for backfills from tables, that would not be right."""
-    before, topics = inventory.definition, topology.source_topics()
+    before = inventory.definition
+    topics = topology.source_topics()
     due = due_migrations(before, now)
     for step_name, error in stranded_records(topology, inventory.positions, due):
         yield ChangeFinding.of(error, step_name)
@@ -131,7 +133,8 @@ def _holders_of_old_rows(
 
     histories = {node.served_step for _, node in topology.stores() if node.keeps_earlier_rows}
     for node in table, *following_tables(table):
-        old, new = before.stores.get(node.name), now.stores[node.name]
+        old = before.stores.get(node.name)
+        new = now.stores[node.name]
         if old is None or not node.is_table or old.type_id == new.type_id:
             continue
         if node.schedule is not None and node.schedule.name in before.stores:
@@ -190,7 +193,8 @@ def unbounded_lists(
     topology: Topology, before: Definition, now: Definition
 ) -> Iterator[ChangeFinding]:
     """Warnings for the lists that have become deques, where the code does not show their `maxlen`."""
-    paths, migrated = earlier_list_paths(topology, [before]), due_migrations(before, now)
+    paths = earlier_list_paths(topology, [before])
+    migrated = due_migrations(before, now)
     for _, node in topology.stores():
         if node.name in paths and node.name not in migrated:
             for path, _, maxlen in node.deque_places:
@@ -254,11 +258,13 @@ def unreadable_history(topology: Topology, definitions: Iterable[Definition]) ->
     Args:
         definitions: all that the app has run with, as in `Inventory.definitions`.
     """
-    now, reasons = define(topology, {}), dict[str, str]()
+    now = define(topology, {})
+    reasons = dict[str, str]()
     enums = {topic.name: enums_of([topic.value_serde]) for topic in topology.external_topics}
     for before in definitions:
         for topic in before.inputs.keys() & now.inputs.keys():
-            old, new = before.inputs[topic], now.inputs[topic]
+            old = before.inputs[topic]
+            new = now.inputs[topic]
             gone = (f"class {tag} was removed" for tag in removed_classes(old, new))
             moved = moved_members(before.enums, enums.get(topic, {}))
             if reason := next(chain(misread_fields(old, new), gone, moved), ""):

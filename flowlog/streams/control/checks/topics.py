@@ -124,7 +124,8 @@ def _warn_of_ignored_count(
         if not topic.partitions:
             asked[topic.name] = max(asked.get(name, 0) for name in topic.like)
     for name in topology.source_topics():
-        wanted, count = asked.get(name, 0), counts.get(name, 0)
+        wanted = asked.get(name, 0)
+        count = counts.get(name, 0)
         if wanted > max(count, topology.placement.partitions):
             command = f"flowlog topics partitions {name} {wanted}"
             if topology.internal_topics:

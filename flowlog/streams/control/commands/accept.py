@@ -31,7 +31,8 @@ def accept_tables(admin: Admin, app: str, tables: Collection[str]) -> list[str]:
     live = live_inventory(admin, name, VersionLog(admin, name, refuses_hidden=True).refresh().live)
     if live.is_resetting:
         raise unfinished_reset(live.app, live.moving_to)
-    last, stale = live.last_logged, logged_stale(live)
+    last = live.last_logged
+    stale = logged_stale(live)
     if unknown := sorted(set(tables) - last.stores.keys()):
         raise ConfigError(
             f"{live.app} has no table {unknown[0]!r}",

@@ -36,7 +36,8 @@ class RemovalPlan:
 
     def steps(self) -> Iterator[tuple[str, str]]:
         """The plan for the user, as pairs of an action and its object."""
-        connector, topic = self.connector, self.connector.topic.name
+        connector = self.connector
+        topic = self.connector.topic.name
         yield from (("remove", resource.description) for resource in self.resources)
         if isinstance(connector, DeclaredSink):
             yield "remove", f"the group {connector.group}"
@@ -64,7 +65,8 @@ def _apply(admin: Admin, plan: RemovalPlan) -> None:
 
     If it fails, run the command again. Raises StateError, CONNECTOR_RUNNING.
     """
-    connector, log = plan.connector, ConnectorLog(admin, plan.connector.app).read()
+    connector = plan.connector
+    log = ConnectorLog(admin, plan.connector.app).read()
     earlier = log.removal_of(connector.name)
     has_gap = bool(plan.resources or connector.kind == "sink" or (earlier and earlier.has_gap))
     event = ConnectorRemoved(connector.topic.name, "", {}, connector.name, has_gap)
@@ -82,7 +84,8 @@ def _apply(admin: Admin, plan: RemovalPlan) -> None:
 
 
 def _refuse_running(admin: Admin, connector: DeclaredConnector) -> None:
-    group, hint = connector.group, "deploy code without it, or stop the workers"
+    group = connector.group
+    hint = "deploy code without it, or stop the workers"
     if connector.kind == "source" and connector.info.on_every_worker:  # It has no group.
         group = application_id(connector.app, VersionLog(admin, connector.app).refresh().live)
         hint = "stop the workers"

@@ -188,7 +188,8 @@ def survey_reset(
     # Without the app's code, only the names of its topics show that it may have an aggregate.
     has_commands = any(topic.endswith("-commands") for topic in read)
     letters = open_letters(admin, app, topology) if has_commands else ()
-    members, state = admin.members(app), state_folders(state_dir, app)
+    members = admin.members(app)
+    state = state_folders(state_dir, app)
     other = None if live == app else take_inventory(admin, live)
     has_sinks = any(topic.endswith("-sink") for topic in inventory.partition_counts)
     streams = {part.topic for part in ranges if has_sinks} - inventory.tables
@@ -233,7 +234,8 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
         StateError: the reset would lose or repeat something, or it is not possible now. Only "reread"
             allows that commands are sent again.
     """
-    inventory, topology = facts.inventory, facts.topology
+    inventory = facts.inventory
+    topology = facts.topology
     _refuse_other_version(inventory.app, facts.live)
     refuse_running(inventory, facts.members)
     if topology:
@@ -280,7 +282,8 @@ def _next_placement(facts: ResetFacts) -> Placement | None:
 
     Old records stay in their partitions, so a grown input must be routed after a reset too.
     """
-    inventory, now = facts.inventory, facts.placement
+    inventory = facts.inventory
+    now = facts.placement
     counts = inventory.partition_counts
     grown = []
     direct = set()
@@ -329,7 +332,8 @@ def erasure_warning(facts: ResetFacts) -> str:
 
 def connector_notes(plan: ResetPlan, topics: Collection[str]) -> Iterator[str]:
     """What a reset means for sources and sinks. Without the code, their topics give them away."""
-    app, topology = plan.app, plan.topology
+    app = plan.app
+    topology = plan.topology
     for name in (sink.name for sink in plan.cleared if sink.has_windows):
         yield f"warning: windows that are past their retention are not deleted from sink {name}. If the app no longer computes some of them, as after a change of ts=, run flowlog sink resync APP {name} afterwards"
     if topology is None:
@@ -369,7 +373,8 @@ def _refuse_other_version(app: str, live: Inventory | None) -> None:
     """
     if live is None:
         return
-    (name, version), live_version = name_and_version(app), name_and_version(live.app)[1]
+    name, version = name_and_version(app)
+    live_version = name_and_version(live.app)[1]
     if version < live_version or live.positions or live.is_resetting:
         raise StateError(
             f"this is version {version} of {name}, but version {live_version} is live",

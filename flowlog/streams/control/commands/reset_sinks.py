@@ -50,7 +50,8 @@ def sinks_to_clear(
 
     `definitions`: the app's log, oldest first. Those of 02b56778 name no outputs; the code does.
     """
-    app, existing = inventory.app, inventory.partition_counts
+    app = inventory.app
+    existing = inventory.partition_counts
     prefix = f"{name_and_version(app)[0]}-"
     named = {
         position.definition

@@ -156,7 +156,8 @@ def plan_repair(
     Raises:
         StateError: CANNOT_RESYNC; the target would lack rows, or have some twice.
     """
-    sink, parts = facts.sink, facts.partitions
+    sink = facts.sink
+    parts = facts.partitions
     table = sink.table if sink.table and output_topics(sink.table) else None
     now = {part.number: start_of(sink, part) for part in parts}
     gaps = [start.problem for start in now.values() if start.problem]
@@ -185,7 +186,8 @@ def plan_repair(
     elif facts.has_workers and not facts.can_empty and table is None:
         raise _not_empty(sink, "is running, so its target may not be empty any more")
     elif table is not None and table.window is None and table.window_of_rows is None:
-        starts, gaps = {part.number: part.held.end for part in parts}, []
+        starts = {part.number: part.held.end for part in parts}
+        gaps = []
     else:  # A table's expired windows are only in the kept results.
         starts = {part.number: max(part.first_offset, part.held.start) for part in parts}
         if (gaps := list(_missing_results(facts))) and not accepts_gap:
@@ -304,7 +306,8 @@ def _wait(admin: Admin, plan: SinkRepair, requests: Sequence[Resync], report: Re
     Raises:
         ClientError: TIMED_OUT; the workers are gone, or the sink makes no progress.
     """
-    sink, app = plan.facts.sink, plan.facts.app
+    sink = plan.facts.sink
+    app = plan.facts.app
     patience = Patience(admin.clock, sink, "Do the workers run, and write this same target?")
 
     def pause_for_tasks(duration_s: float) -> None:
@@ -323,7 +326,8 @@ def _wait(admin: Admin, plan: SinkRepair, requests: Sequence[Resync], report: Re
 
 
 def _offsets_left(admin: Admin, plan: SinkRepair, ends: Mapping[Partition, int]) -> str:
-    move, offsets = plan.move, dict(plan.move.starts)
+    move = plan.move
+    offsets = dict(plan.move.starts)
     for number, commit in read_sink_commits(admin, plan.facts.sink, move.topic_id).items():
         if number not in move.starts or commit.generation >= move.generation:
             offsets[number] = commit.offset

@@ -153,13 +153,16 @@ def _wait(admin: Admin, source: DeclaredSource, report: Report) -> None:
     Raises:
         ClientError: TIMED_OUT; the workers are gone, or the snapshot makes no progress.
     """
-    log, before = ConnectorLog(admin, source.app), None
+    log = ConnectorLog(admin, source.app)
+    before = None
     patience = Patience(admin.clock, source, "Do the workers run, and with this release?")
 
     def work_left() -> str:
         nonlocal before
         positions = stored_positions(admin, source)
-        progress, has_moved, before = progress_in(positions), positions != before, positions
+        progress = progress_in(positions)
+        has_moved = positions != before
+        before = positions
         if progress.request != log.read().last_snapshot_request(source.name):
             return "waiting for the source's worker"
         if progress.starts is None:

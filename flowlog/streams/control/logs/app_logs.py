@@ -79,13 +79,15 @@ def read_definitions(admin: Admin, app: str) -> tuple[Definition, ...]:
 def upgrade_time_ms(admin: Admin, app: str) -> int | None:
     """When the app first ran with 0.2.0 or later; None unless it has run with 02b56778 before."""
     ranges = admin.offset_ranges(admin.partitions([definition_topic(app)]))
-    upgraded_ms, was_earlier = None, False
+    upgraded_ms = None
+    was_earlier = False
     for record in read_records(admin, ranges):
         stores = msgspec.json.decode(record.value or b"{}", type=Definition).stores
         if any(
             store.outputs is None for store in stores.values()
         ):  # Only later releases have them.
-            upgraded_ms, was_earlier = None, True
+            upgraded_ms = None
+            was_earlier = True
         elif was_earlier and upgraded_ms is None:
             upgraded_ms = record.timestamp_ms
     return upgraded_ms

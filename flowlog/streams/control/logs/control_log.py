@@ -59,7 +59,9 @@ class ControlLog[E]:
         self.part = Partition(topic, 0)
         self.entries: list[E] = []
         self.next_offset = 0
-        self._admin, self._kind, self._codec = admin, kind, codec
+        self._admin = admin
+        self._kind = kind
+        self._codec = codec
         self._topic_id: str | None = None
         self._reader: BoundedReader | None = None
         self._looking: Future[Mapping[str, TopicIdentity]] | None = None
@@ -87,7 +89,8 @@ class ControlLog[E]:
             self._next_look_s = now_s + LOOK_S
             self._looking = self._admin.in_background(self._describe)
         if self._looking is not None and self._looking.done():
-            looked, self._looking = self._looking, None
+            looked = self._looking
+            self._looking = None
             if looked.exception() is None:
                 self._note_topic(looked.result())
         if self._topic_id is None:
@@ -102,17 +105,20 @@ class ControlLog[E]:
 
     def append(self, *entries: E, data_format: int = FORMAT) -> None:
         """Append entries, and create the topic if necessary."""
-        admin, headers = self._admin, [(_FORMAT_HEADER, str(data_format).encode())]
+        admin = self._admin
+        headers = [(_FORMAT_HEADER, str(data_format).encode())]
         if self.part.topic not in admin.partition_counts():
             # Whatever the broker's default: the topic is tiny, and no worker starts without it.
             has_brokers = admin.describe_cluster().broker_count >= SAFE_REPLICAS
             self._create(SAFE_REPLICAS if has_brokers else -1)
-        now_ms, values = admin.clock.now_ms(), map(self._codec.encode, entries)
+        now_ms = admin.clock.now_ms()
+        values = map(self._codec.encode, entries)
         admin.append(self.part.topic, [(None, value, now_ms, headers, None) for value in values])
 
     def close(self) -> None:
         """Close the connection of `poll`, which opens it again."""
-        reader, self._reader = self._reader, None
+        reader = self._reader
+        self._reader = None
         if reader is not None:
             reader.close()
 

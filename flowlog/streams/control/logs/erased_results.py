@@ -30,7 +30,8 @@ class ErasedResults:
     """
 
     def __init__(self, admin: Admin, sink: DeclaredSink, topic_id: str) -> None:
-        self._sink, self._topic_id = sink, topic_id
+        self._sink = sink
+        self._topic_id = topic_id
         self._log = ErasureLog(admin, sink.app)
         self._cuts: dict[bytes, ErasureCut] = {}
         self._cut_count = 0

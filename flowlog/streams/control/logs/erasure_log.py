@@ -49,7 +49,8 @@ class ErasureLog(ControlLog[Erasure | ErasureCut]):
             self.cuts.append(entry)
 
     def forget(self) -> None:
-        self.requests, self.cuts = [], []
+        self.requests = []
+        self.cuts = []
 
     def cuts_in(self, topic: str, topic_id: str) -> Iterator[tuple[Erasure, dict[int, int]]]:
         """The finished erasures, oldest first, each with its offsets in this topic."""

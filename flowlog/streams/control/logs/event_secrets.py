@@ -29,7 +29,8 @@ class EventSecrets:
     """
 
     def __init__(self, admin: Admin, topic: str) -> None:
-        self._admin, self._part = admin, Partition(topic, 0)
+        self._admin = admin
+        self._part = Partition(topic, 0)
         self._secrets: dict[bytes, bytes | None] = {}
         self._next_offset = 0
         self._lock = threading.Lock()
@@ -53,7 +54,8 @@ class EventSecrets:
 
     def read(self, *, until: bytes = b"") -> None:
         """Read to the end of the topic, or until the secret of this name is known."""
-        admin, part = self._admin, self._part
+        admin = self._admin
+        part = self._part
         with self._lock:
             ranges = {part: OffsetRange(self._next_offset, admin.end_offsets([part])[part])}
             reader = BoundedReader(admin, ranges, patience_s=READ_WAIT_S, on_deleted=skip_deleted)

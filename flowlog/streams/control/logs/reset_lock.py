@@ -115,7 +115,8 @@ class ResetLock:
         ControlLog(self._admin, reset_topic(self._app), Attempt).append(entry)
         if self._read(is_written=True) != entry:
             raise self._other_reset()
-        self._last, self._renewed_s = entry, started_s
+        self._last = entry
+        self._renewed_s = started_s
 
     def _read(self, *, is_written: bool = False) -> Attempt:
         """The last entry that counts."""

@@ -26,7 +26,8 @@ class SourceProgress(ControlLog[None]):
         self._values: dict[bytes, bytes] = {}
 
     def forget(self) -> None:
-        self.progress, self._values = None, {}
+        self.progress = None
+        self._values = {}
 
     def take_messages(self, messages: Iterable[Any]) -> None:
         first_offset = self.next_offset

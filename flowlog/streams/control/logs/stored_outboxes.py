@@ -25,7 +25,8 @@ def with_stored_outboxes(admin: Admin, topology: Topology) -> Topology:
     """
     if not topology.outboxes:
         return topology
-    topics, (name, version) = admin.partition_counts(), name_and_version(topology.app)
+    topics = admin.partition_counts()
+    name, version = name_and_version(topology.app)
     apps = [topology.app]
     if version > 1:
         apps.append(application_id(name, VersionLog(admin, name).refresh().live))

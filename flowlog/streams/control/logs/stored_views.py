@@ -35,7 +35,8 @@ def with_stored_plans(admin: Admin, topology: Topology) -> Topology:
     topology = with_stored_outboxes(admin, topology)
     if not topology.view_plans:
         return topology
-    topics, (app, version) = admin.partition_counts(), name_and_version(topology.app)
+    topics = admin.partition_counts()
+    app, version = name_and_version(topology.app)
     stored = _Version(admin, topology.app, topics).stored_views(topology)
     new = topology.view_plans.keys() - stored.keys()
     if new and is_gathering_forbidden(admin, topology.app, topics):
@@ -70,7 +71,9 @@ class _Version:
     """A look-up of the views that the cluster has for one version, by its application id."""
 
     def __init__(self, admin: Admin, app: str, partition_counts: Mapping[str, int]) -> None:
-        self._admin, self._app, self._counts = admin, app, partition_counts
+        self._admin = admin
+        self._app = app
+        self._counts = partition_counts
 
     def stored_views(self, topology: Topology) -> dict[str, bool]:
         """For each view that has state here, whether it is gathered."""
@@ -79,11 +82,14 @@ class _Version:
 
     def copied_views(self, topology: Topology, kept: Collection[str]) -> dict[str, bool]:
         """Like `stored_views`, for the views of which a rebuild copies stores from here."""
-        plans, stored, names = topology.view_plans, self.stored_views(topology), set(kept)
+        plans = topology.view_plans
+        stored = self.stored_views(topology)
+        names = set(kept)
         return {view: stored[view] for view in stored if not names.isdisjoint(plans[view].stores)}
 
     def _is_gathered(self, view: str, plan: ViewPlan) -> bool | None:
-        app, counts = self._app, self._counts
+        app = self._app
+        counts = self._counts
         is_partitioned = counts.get(changelog_topic(app, view), 0) > 1 or any(
             repartition_topic(app, hop.name) in counts for hop in plan.hops
         )

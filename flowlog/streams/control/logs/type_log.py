@@ -65,13 +65,16 @@ class TypeLog(ControlLog[TypeEntry]):
 
     def take(self, offset: int, entry: TypeEntry) -> None:
         if not entry.topic:
-            self.enums, self.steps = entry.enums, entry.steps
+            self.enums = entry.enums
+            self.steps = entry.steps
         self.current[entry.topic, entry.is_from_source] = entry
         if entry.value is None:
             del self.current[entry.topic, entry.is_from_source]
 
     def forget(self) -> None:
-        self.current, self.enums, self.steps = {}, {}, None
+        self.current = {}
+        self.enums = {}
+        self.steps = None
 
     def publish(self, entries: Iterable[TypeEntry]) -> None:
         """Append the entries that the log lacked when it was last read."""
@@ -166,7 +169,8 @@ class SourceTypePublisher:
     """
 
     def __init__(self, admin: Admin, source: DeclaredSource) -> None:
-        self._admin, self._source = admin, source
+        self._admin = admin
+        self._source = source
         self._has_asked = False
         self._next_s = -inf
 
@@ -176,10 +180,12 @@ class SourceTypePublisher:
         The source is asked at the first chunk, and again when there are records, since files may
         come later.
         """
-        source, now_s = self._source, self._admin.clock.monotonic_s()
+        source = self._source
+        now_s = self._admin.clock.monotonic_s()
         if now_s < self._next_s or (self._has_asked and not has_records):
             return
-        self._has_asked, self._next_s = True, now_s + (ASK_AGAIN_S if has_records else 0)
+        self._has_asked = True
+        self._next_s = now_s + (ASK_AGAIN_S if has_records else 0)
         if isinstance(source.source, DescribedSource):
             with _as_warning(f"the source {source.name}"):
                 declared = PartType.of(source.topic.value_serde)

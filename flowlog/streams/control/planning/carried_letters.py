@@ -60,8 +60,10 @@ class LetterCarrier:
         }
         self._backfilled = {backfill for position in positions for backfill in position.backfilled}
         self._missed = missed
-        self._topology, self._kept = topology, set(kept)
-        self._steps, self._off = all_steps(topology), steps_off(topology, kept)
+        self._topology = topology
+        self._kept = set(kept)
+        self._steps = all_steps(topology)
+        self._off = steps_off(topology, kept)
         read = *topology.source_topics(), *topology.channel_names()
         self._topics = {topology.topic_in(live, topic): topic for topic in read}
 
@@ -245,7 +247,8 @@ def inputs_after_reset(
     sinks = {topic for position in positions for topic in position.sinks}
     inputs = {}
     for letter in letters:
-        step_input, origin = letter.input, letter.origin
+        step_input = letter.input
+        origin = letter.origin
         if origin is None or (step_input and step_input.only):
             continue
         reached = {

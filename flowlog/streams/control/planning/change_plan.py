@@ -155,7 +155,8 @@ def plan_change(
                 ChangeFinding("", message, "", blocked.hint, blocked.try_command)
             )
             if command == route.command:
-                hint, command = blocked.hint, blocked.try_command
+                hint = blocked.hint
+                command = blocked.try_command
     change_findings += column_warnings(topology, live, parts)
     can_start = not is_raised and not any(finding.code for finding in change_findings)
     filled = {part.name for part in parts if part.action == "fill"}
@@ -166,10 +167,8 @@ def plan_change(
     costs += input_gaps(topology, unread, inputs)
     costs += misread_inputs(topology, live.definitions, reads)
     costs += _other_costs(topology, live, route, len(open_letters))
-    parts, change_findings = (
-        by_view(parts, ViewNames(topology, live.definition.stores)),
-        _distinct(change_findings),
-    )
+    parts = by_view(parts, ViewNames(topology, live.definition.stores))
+    change_findings = _distinct(change_findings)
     calls = _calls_warning(topology, route)
     return ChangePlan(parts, change_findings, can_start, hint, command, reads, costs, flawed, calls)
 
@@ -182,7 +181,8 @@ def _calls_warning(topology: Topology, route: ChangeRoute) -> str:
 
 def plan_return(topology: Topology, versions: Versions) -> ChangePlan:
     """The plan for the code of a version that a later one has replaced."""
-    (app, version), previous = name_and_version(topology.app), versions.previous
+    app, version = name_and_version(topology.app)
+    previous = versions.previous
     hint = (
         f"to go back to this code, give it version={versions.live + 1}, and ask for the plan again"
     )
@@ -309,7 +309,8 @@ def _route_for(
     tables = {finding.subject for finding in change_findings if finding.recomputes}
     if not tables and topology.app == live.app:
         return ChangeRoute("restart", "flowlog worker APP", names)
-    tables, kept = tables if tables <= names else set(), frozenset[str]()
+    tables = tables if tables <= names else set()
+    kept = frozenset[str]()
     shown = ViewNames(topology).shown  # A rebuild of a table includes the stores before it.
     try:
         refuse(topology, names)

@@ -42,9 +42,11 @@ def plan_corrections(topology: Topology, earlier: Inventory) -> list[Resync]:
         earlier: that version's inventory, with its `definitions`, taken after its last commit. Its
             changelogs must stay as they are until the requests are done.
     """
-    now, resyncs = define(topology, {}), []
+    now = define(topology, {})
+    resyncs = []
     for _, node in topology.tables():
-        topics, table = output_topics(node), _earlier_table(node, now, earlier)
+        topics = output_topics(node)
+        table = _earlier_table(node, now, earlier)
         known = earlier.definition.stores.get(node.name, StoreDefinition()).outputs
         kept = tuple(topic for topic in topics if table and (known is None or topic in known))
         if kept:
@@ -73,7 +75,8 @@ def refuse_stale_rows(admin: Admin, topology: Topology, earlier: Inventory) -> N
     """Raises StateError, CANNOT_REBUILD, if a sink's target would mix two kinds of keys or windows."""
     now = define(topology, {})
     for sink, node in _sinks_of_live_tables(topology, earlier):
-        topic, table = sink.topic.name, _earlier_table(node, now, earlier)
+        topic = sink.topic.name
+        table = _earlier_table(node, now, earlier)
         if table is None and any(admin.end_offsets(admin.partitions([topic])).values()):
             rows = "the rows with the old kind of keys"
         elif table and table.has_other_windows and _has_expired_rows(admin, topic, node, earlier):
@@ -148,7 +151,8 @@ def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> Earl
 
     None if there is none, or if the readers of the outputs could not decode its keys.
     """
-    before, changelog = earlier.definition, changelog_topic(earlier.app, node.name)
+    before = earlier.definition
+    changelog = changelog_topic(earlier.app, node.name)
     if changelog not in earlier.partition_counts:
         return None
     if is_removed := node.name not in earlier.tables:  # Its outputs still have its last rows.
@@ -159,7 +163,8 @@ def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> Earl
         ):
             return None
         before = definitions[-1]
-    old, new = before.stores.get(node.name), now.stores[node.name]
+    old = before.stores.get(node.name)
+    new = now.stores[node.name]
     layout = row_layout(node.name, before if old else now)
     if _KEY_TIMES[layout] != _KEY_TIMES[row_layout(node.name, now)]:
         return None

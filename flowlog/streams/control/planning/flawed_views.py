@@ -62,7 +62,9 @@ def flawed_views(
         advise: returns the hint and the command that recompute these stores too.
         after_edit: ends the hint for a change of the code.
     """
-    plans, flaws, names = topology.view_plans, topology.view_flaws, set(kept)
+    plans = topology.view_plans
+    flaws = topology.view_flaws
+    names = set(kept)
     stores = {view: plans[view].stores if view in plans else (view,) for view in flaws}
     staying = {view for view, plan in plans.items() if not names.isdisjoint(plan.stores)}
     flawed = [

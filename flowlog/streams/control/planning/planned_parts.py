@@ -102,13 +102,15 @@ def column_warnings(
     No target is opened.
     """
     corrected = {part.name for part in parts if part.action == "correct"}
-    before, now = live.definition.stores, define(topology, {}).stores
+    before = live.definition.stores
+    now = define(topology, {}).stores
     for sink in (
         connector for connector in topology.connectors if isinstance(connector, DeclaredSink)
     ):
         if not sink.table or sink.name not in corrected or sink.info.kind != "sql":
             continue
-        old, new = before.get(sink.table.name), now[sink.table.name]
+        old = before.get(sink.table.name)
+        new = now[sink.table.name]
         if old and new.type and (first_migration(old, new) or old.type_id not in ("", new.type_id)):
             yield ChangeFinding(
                 sink.name,
@@ -121,7 +123,8 @@ def column_warnings(
 def _stores(
     topology: Topology, live: Inventory, reasons: Mapping[str, str], kept: Collection[str], way: Way
 ) -> Iterator[PlannedPart]:
-    before, now = live.definition, define(topology, {})
+    before = live.definition
+    now = define(topology, {})
     due = due_migrations(before, now)
     following = migrated_tables(topology, before, now)
     for _, node in topology.stores():
@@ -134,13 +137,17 @@ def _stores(
             reason = "it is new" if is_new else f"it is part of the {way}"
         elif is_new and (is_backfilled(node) or not live.positions):
             origin = "its parent's rows" if node.derived_from else "the first record"
-            action, reason = "fill", f"it is new, and starts from {origin}"
+            action = "fill"
+            reason = f"it is new, and starts from {origin}"
         elif node.name in due:
-            action, reason = "migrate", "its rows are converted to the new type"
+            action = "migrate"
+            reason = "its rows are converted to the new type"
         elif node.name in following:
-            action, reason = "migrate", "it is computed again from migrated rows"
+            action = "migrate"
+            reason = "it is computed again from migrated rows"
         else:
-            action, reason = "keep", "it is new" if is_new else ""
+            action = "keep"
+            reason = "it is new" if is_new else ""
         yield PlannedPart(
             node.name, "table" if node.is_table else "step", action, reasons.get(node.name, reason)
         )
@@ -149,7 +156,8 @@ def _stores(
 def _sink_action(
     sink: DeclaredSink, live: Inventory, actions: Mapping[str, PartAction], way: Way
 ) -> tuple[PartAction, str]:
-    table, is_new = sink.table, sink.topic.name not in live.partition_counts
+    table = sink.table
+    is_new = sink.topic.name not in live.partition_counts
     if table is not None:
         if is_new and (way != "restart" or sink.topic.name in table.backfilled_outputs):
             return "fill", "gets all rows of its table"

@@ -143,7 +143,8 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
     versions = facts.versions
     inventory = facts.inventory
     followed = facts.followed
-    (app, version), live = name_and_version(topology.app), inventory.app
+    app, version = name_and_version(topology.app)
+    live = inventory.app
     if options.kind == "rebuild":
         _check_new_version(app, version, versions)
         kept = stores_to_keep(topology, inventory, options.tables)
@@ -249,8 +250,10 @@ def stores_to_keep(topology: Topology, live: Inventory, tables: Collection[str])
 
 
 def _kept_by_held(topology: Topology, facts: RebuildFacts) -> frozenset[str]:
-    (app, version), versions = name_and_version(topology.app), facts.versions
-    built, now = facts.own.definition, define(topology, {})
+    app, version = name_and_version(topology.app)
+    versions = facts.versions
+    built = facts.own.definition
+    now = define(topology, {})
     if versions.next != version or versions.is_rollback:
         reason = f"version {version} of {app} is not held; version {versions.live} is live"
     elif not facts.own.positions:
@@ -264,7 +267,8 @@ def _kept_by_held(topology: Topology, facts: RebuildFacts) -> frozenset[str]:
 
 def _kept_in_rollback(topology: Topology, facts: RebuildFacts) -> frozenset[str]:
     """The stores that a rollback copies back, which are those that were copied at the switch."""
-    (app, version), previous = name_and_version(topology.app), facts.versions.previous
+    app, version = name_and_version(topology.app)
+    previous = facts.versions.previous
     hint = f"give the earlier code version={facts.versions.live + 1}, and run flowlog app rebuild"
     if previous is None or not previous.until_ms:
         reason = f"{app} has no previous version to go back to"
@@ -286,7 +290,8 @@ def _kept_in_rollback(topology: Topology, facts: RebuildFacts) -> frozenset[str]
 
 def unfit_stores(topology: Topology, live: Inventory, kept: Collection[str]) -> dict[str, str]:
     """The kept stores that cannot take over the live version's rows, each with the reason."""
-    old, new = live.definition, define(topology, {})
+    old = live.definition
+    new = define(topology, {})
     changes = compare(old, new)
     unfit = {
         change.store: "its type or its steps have changed"
@@ -364,7 +369,8 @@ def check_handover(topology: Topology, inventory: Inventory, kept: Collection[st
 def _notes(
     topology: Topology, new_sources: Sequence[str], facts: RebuildFacts, kept: Collection[str]
 ) -> Iterator[str]:
-    version, previous = name_and_version(topology.app)[1], facts.versions.previous
+    version = name_and_version(topology.app)[1]
+    previous = facts.versions.previous
     if new_sources:
         yield (
             f"only version {version} reads {', '.join(new_sources)}:"

@@ -43,9 +43,11 @@ class ChangelogPair:
         `is_raw`: compare the records as they are, and not each session under its end.
         """
         self._sessions = None if is_raw else {old: SessionRecords(), new: SessionRecords()}
-        self.old, self.new = old, new
+        self.old = old
+        self.new = new
         self.offsets: dict[Partition, int] = {}
-        self._admin, self._by_partition = admin, by_partition
+        self._admin = admin
+        self._by_partition = by_partition
         self._rows = sqlite3.connect("")
         self._rows.executescript(
             "PRAGMA journal_mode = OFF;"

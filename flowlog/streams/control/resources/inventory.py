@@ -175,7 +175,8 @@ class Inventory:
         if self.positions or not self.definitions:
             by_id = {definition.id: definition for definition in self.definitions}
             return last_definition(self.positions.values(), by_id.get)
-        last, stores = self.definitions[-1], {}  # The commits have expired, or were overwritten.
+        last = self.definitions[-1]  # The commits have expired, or were overwritten.
+        stores = {}
         for name, store in last.stores.items():
             topic = changelog_topic(self.app, name)
             if last.is_same_topic(topic, self.topic_ids.get(topic, "")):
@@ -252,7 +253,8 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
     used = candidates if topology is None else {topic.name for topic in topology.internal_topics}
     owners = _other_owners(admin, app, similar | (named - used))
     owners |= _hidden_owners(admin, app, similar if topology is None else similar - used, counts)
-    own, unused = used - owners.keys(), candidates - used - owners.keys()
+    own = used - owners.keys()
+    unused = candidates - used - owners.keys()
     watched = set() if topology is None else own | set(topology.source_topics())
     described = admin.describe_topics(watched & counts.keys())
     inventory = Inventory(

@@ -109,7 +109,8 @@ class AppLetters:
     ) -> None:
         """Ask the workers to replay the letters, or drop them."""
         if letters:
-            part, copies = self._log.part, state == "waiting"
+            part = self._log.part
+            copies = state == "waiting"
             self._log.append(
                 *(
                     Entry(state, letter.identity, letter.record if copies else None, note=note)

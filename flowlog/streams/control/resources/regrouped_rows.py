@@ -70,7 +70,10 @@ class _GroupCheck:
 
     def __init__(self, admin: Admin, topology: Topology, regrouping: Regrouping) -> None:
         table, by, node = regrouping
-        self._admin, self._app, self._node, self._table = admin, topology.app, node, table
+        self._admin = admin
+        self._app = topology.app
+        self._node = node
+        self._table = table
         assert by.key_serde is not None, by.name
         self._regroup = regrouper(by.name, by.key_of, keys=by.key_serde, rows=by.row_serde)
         self._fold = node.row_fold()
@@ -80,11 +83,13 @@ class _GroupCheck:
             write for sub_topology in topology.sub_topologies for write in sub_topology.writes
         )
         self._changes = next(write.topic for write in writes if write.node is by)
-        self._rows, self._groups = topology.changelog_of(table), topology.changelog_of(node)
+        self._rows = topology.changelog_of(table)
+        self._groups = topology.changelog_of(node)
 
     def fits(self) -> bool:
         """Whether both give the same states. Raises ClientError if the topics cannot be read."""
-        admin, last = self._admin, None
+        admin = self._admin
+        last = None
         topics = {self._rows, self._changes.name, self._groups}
         if not admin.partition_counts().keys() >= topics:
             return False
@@ -102,7 +107,8 @@ class _GroupCheck:
                 part: OffsetRange(offsets.start, ends[part]) for part, offsets in held.items()
             }
             try:
-                stored, wanted = self._stored(ranges, committed), self._computed(ranges)
+                stored = self._stored(ranges, committed)
+                wanted = self._computed(ranges)
             except _CodeFailedError as error:
                 log.warning(
                     "%s: %s fails on its rows: %r", self._app, self._node.name, error.args[0]

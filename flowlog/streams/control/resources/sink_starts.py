@@ -111,7 +111,8 @@ def survey_sink(
 
     The target is asked first: another worker may move it, but only after telling the cluster.
     """
-    stored, topic = writer.stored_offsets(), sink.topic.name
+    stored = writer.stored_offsets()
+    topic = sink.topic.name
     positions = dict(stored or {})
     checksums = writer.stored_checksums() if isinstance(writer, ChecksumWriter) else {}
     commits = read_sink_commits(admin, sink, topic_id)
@@ -171,9 +172,11 @@ def _has_records(
 
 def start_of(sink: DeclaredSink, facts: SinkPartition) -> SinkStart:
     """Where a partition goes on."""
-    where, held = Partition(sink.topic.name, facts.number), facts.held
+    where = Partition(sink.topic.name, facts.number)
+    held = facts.held
     commit = _wanted_start(sink, facts)
-    offset, fork = commit.offset, _fork_offset(sink, facts, commit)
+    offset = commit.offset
+    fork = _fork_offset(sink, facts, commit)
     if fork is not None:
         problem = (
             f"the target has {where} up to offset {offset}, but the cluster has lost some of these"
@@ -235,7 +238,8 @@ def _wanted_start(sink: DeclaredSink, facts: SinkPartition) -> SinkCommit:
 
 def _fork_offset(sink: DeclaredSink, facts: SinkPartition, commit: SinkCommit) -> int | None:
     """Where the target's history probably parts from the topic's; None if it does not."""
-    offset, end = commit.written_offset, facts.held.end
+    offset = commit.written_offset
+    end = facts.held.end
     if facts.position is None:
         return end if offset > end else None
     later = (move for move in facts.moves if move.generation > commit.generation)

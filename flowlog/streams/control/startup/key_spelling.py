@@ -41,7 +41,8 @@ def keep_first_spelling(admin: Admin, topology: Topology) -> None:
 
 def choose_spelling(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     """Switch the app's key serdes to its spelling."""
-    topic, serdes = spelling_topic(topology.app), _serdes(topology)
+    topic = spelling_topic(topology.app)
+    serdes = _serdes(topology)
     is_first = topic in inventory.partition_counts
     is_just_converted = any(
         position.format > 1 and not position.at_ms for position in inventory.positions.values()

@@ -74,7 +74,8 @@ def check_start(admin: Admin, topology: Topology) -> Inventory:
 
 
 def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
-    app, option = topology.app, admin.settings.option
+    app = topology.app
+    option = admin.settings.option
     unimported = unimported_steps(admin, topology, inventory)
     for finding in unimported:
         log.warning("%s: %s. Hint: %s", app, finding.message, finding.hint)

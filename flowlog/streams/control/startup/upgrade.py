@@ -111,7 +111,9 @@ class UpgradePlan:
         self, topology: Topology, commits: dict[Partition, _Commit], counts: dict[str, int]
     ) -> None:
         """Raises StateError, UPGRADE_BLOCKED."""
-        self.topology, self.commits, self.counts = topology, commits, counts
+        self.topology = topology
+        self.commits = commits
+        self.counts = counts
         self.tables = topology.table_topics()
         self.readers = {
             topic: sub_topology
@@ -143,7 +145,8 @@ class UpgradePlan:
             yield topic_source(part.topic, part.number), commit.offset
             if part.topic in self.readers:
                 for stage in self.readers[part.topic].stages:
-                    node, position = stage.node, commit.offset
+                    node = stage.node
+                    position = commit.offset
                     if node.window is not None:
                         position = commit.metadata.stream_time_ms - node.window.wait_ms + 1
                     yield step_source(node.name, part.number), position
@@ -172,8 +175,11 @@ class _Migration:
     """The conversion that an `UpgradePlan` describes, which is written in one transaction."""
 
     def __init__(self, admin: Admin, plan: UpgradePlan, writes: AdminTransaction) -> None:
-        self._admin, self._plan, self._writes = admin, plan, writes
-        self._topology, self._app = plan.topology, plan.topology.app
+        self._admin = admin
+        self._plan = plan
+        self._writes = writes
+        self._topology = plan.topology
+        self._app = plan.topology.app
         self._offsets = {part: commit.offset for part, commit in plan.commits.items()}
         self._sent_ms: dict[str, int] = {}
         """By repartition topic, the latest time in it."""
@@ -269,7 +275,8 @@ class _Migration:
                 last = taken[part].get(stamp.source)
                 if self._plan.will_be_repeated(stamp) or (last is not None and stamp <= last):
                     continue
-                taken[part][stamp.source], headers = stamp, headers[:-1]
+                headers = headers[:-1]
+                taken[part][stamp.source] = stamp
             if record.key is None:  # No table takes it, and it would look like a mark.
                 continue
             change = changes.get(record.topic)
@@ -288,7 +295,8 @@ class _Migration:
         now_ms = self._admin.clock.now_ms()
         entries = {}
         for part, commit in self._plan.commits.items():
-            offset, time_ms = self._offsets[part], commit.metadata.stream_time_ms
+            offset = self._offsets[part]
+            time_ms = commit.metadata.stream_time_ms
             stores = self._plan.stores(part)
             for changelog in (self._changelog(name, part) for name in stores):
                 if changelog.topic in self._plan.counts:

@@ -100,7 +100,8 @@ class AppTopics:
         self.ids: Mapping[str, str] = wait_for_ids(admin, names) | matched
         definition = next_definition(topology, inventory, self.ids)
         record_definition(admin, topology.app, definition, inventory.definitions)
-        self.definition, self.definition_id = definition, definition.id
+        self.definition = definition
+        self.definition_id = definition.id
         self.list_paths = earlier_list_paths(topology, inventory.definitions)
         self.migrations_id = migrations_id(topology)
         self.may_migrate = bool(self.migrations_id) and (
@@ -126,7 +127,8 @@ class AppTopics:
         self._placed = (stateful & names) - self._repartitions
         """The topics whose producers decide which task's state a key meets."""
         self.retention = RetentionWatch(admin)
-        self._admin, self._clock = admin, admin.clock
+        self._admin = admin
+        self._clock = admin.clock
         self._asked: Future[Found] | None = None
         self._pending: Future[Found] | None = None
         self._next_s = self._clock.monotonic_s() + WATCH_S
@@ -174,7 +176,8 @@ class AppTopics:
 
     def take_growth(self) -> bool:
         """Whether there are new partitions since the last call."""
-        has_grown, self._has_grown = self._has_grown, False
+        has_grown = self._has_grown
+        self._has_grown = False
         return has_grown
 
     def check_before_commit(self) -> None:
@@ -253,7 +256,8 @@ class AppTopics:
             self._has_grown = True
 
     def _take_answer(self, answer: Future[Found]) -> None:
-        app, missing = self.topology.app, ""
+        app = self.topology.app
+        missing = ""
         try:
             identities = answer.result()
         except ClientError as error:  # The tasks report a cluster that is away.
@@ -273,5 +277,6 @@ class AppTopics:
                 code="TOPIC_DELETED",
                 hint="restart the worker: it recreates the topic or says what to do",
             )
-        self._pending, self._missing = None, missing
+        self._pending = None
+        self._missing = missing
         self._next_s = self._clock.monotonic_s() + (RECHECK_AFTER_S if missing else WATCH_S)

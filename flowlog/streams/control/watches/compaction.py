@@ -60,7 +60,8 @@ class CompactionWatch:
         is_watched = topic in self._tables or topic in self._joined
         if not is_watched or messages[-1].offset() - offset < len(messages):
             return
-        part, end_offset = Partition(topic, number), messages[-1].offset()
+        part = Partition(topic, number)
+        end_offset = messages[-1].offset()
         is_fresh = self._admin.clock.now_ms() - messages[0].timestamp()[1] < FRESH_MS
         if topic in self._joined and not is_fresh:
             self._check_joined_rows(part, offset, end_offset)

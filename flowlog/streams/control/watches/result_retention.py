@@ -28,7 +28,8 @@ class RetentionWatch:
     """
 
     def __init__(self, admin: Admin) -> None:
-        self._admin, self._clock = admin, admin.clock
+        self._admin = admin
+        self._clock = admin.clock
         self._quiet: dict[str, tuple[float, float]] = {}
         """By topic, the age in ms up to which results need no check, and until when that holds."""
 

@@ -137,14 +137,19 @@ class ClockRows(SortedRows):
     ) -> None:
         """`decode` is for the rows that it gets, and `encode` for those that it shows."""
         super().__init__(store, cache_entries)
-        self._name, self._rules, self._decode, self._encode = name, rules, decode, encode
+        self._name = name
+        self._rules = rules
+        self._decode = decode
+        self._encode = encode
         self._wall_clock = wall_clock
-        self._on_failure, self._on_retraction = on_failure, on_retraction
+        self._on_failure = on_failure
+        self._on_retraction = on_retraction
         self._results = NetChanges()
         self._stream_time_ms = 0
         stored = self.get(_READINGS, b"")
         self._readings = None if stored is None else _Readings(*stored.note)
-        self._started_ms, self._has_reported = wall_clock(), False
+        self._started_ms = wall_clock()
+        self._has_reported = False
         self.stopped_ms: int | None = None
         """If it is set, the clock stands still at this time."""
 
@@ -175,13 +180,15 @@ class ClockRows(SortedRows):
         """The time that it shows once nothing is due."""
         if self.stopped_ms is not None:
             return self.stopped_ms
-        wall_ms, latest_ms = self._wall_clock(), self._latest_ms()
+        wall_ms = self._wall_clock()
+        latest_ms = self._latest_ms()
         return latest_ms if wall_ms < latest_ms <= wall_ms + STEP_BACK_MS else wall_ms
 
     @property
     def is_due(self) -> bool:
         """Whether the clock may have changed a row, or has gone back behind its last reading."""
-        now_ms, readings = self.now_ms(), self._readings
+        now_ms = self.now_ms()
+        readings = self._readings
         return bool(self._due_names(now_ms, 1) or (readings and now_ms < readings.candidate_ms))
 
     def tick(self) -> None:
@@ -226,9 +233,11 @@ class ClockRows(SortedRows):
 
     def _due_names(self, now_ms: int, limit: int) -> list[bytes]:
         """The rows to visit: those computed for a later time, or else those whose time has come."""
-        prefix, end = _DUE, now_ms + 1
+        prefix = _DUE
+        end = now_ms + 1
         if self._latest_ms() > now_ms:
-            prefix, end = _SINCE, _LAST_MS - now_ms
+            prefix = _SINCE
+            end = _LAST_MS - now_ms
         end_name = end.to_bytes(_TIME_BYTES)
         return [
             entry_name[_TIME_BYTES:]
@@ -238,7 +247,8 @@ class ClockRows(SortedRows):
 
     def _visited(self, name: bytes, before: Counted, now_ms: int) -> Counted:
         # With the row's own time, the change would be late for any window behind this step.
-        note, time_ms = _Note(*before.note), max(before.time_ms, self._stream_time_ms)
+        note = _Note(*before.note)
+        time_ms = max(before.time_ms, self._stream_time_ms)
         if note.has_left and note.since_ms is not None and note.since_ms <= now_ms:
             if note.since_ms <= self._read_clock(now_ms).trusted_ms:
                 return self._dropped(now_ms, time_ms)
@@ -252,7 +262,9 @@ class ClockRows(SortedRows):
 
     def _judged(self, encoded: bytes, count: int, now_ms: int, cause: Row) -> Counted:
         """The entry of a row as of now. One that fails is not shown, until the clock changes it."""
-        rules, trusted_ms, time_ms = self._rules, self._read_clock(now_ms).trusted_ms, cause[2]
+        rules = self._rules
+        trusted_ms = self._read_clock(now_ms).trusted_ms
+        time_ms = cause[2]
         shown = due_ms = since_ms = None
         try:
             value = self._decode(encoded)
@@ -290,7 +302,8 @@ class ClockRows(SortedRows):
         self._readings = readings
 
     def _replace(self, name: bytes, before: Counted | None, after: Counted) -> None:
-        (old_places, old), (new_places, new) = _state(before), _state(after)
+        old_places, old = _state(before)
+        new_places, new = _state(after)
         time_ms = after.time_ms
         self.put(_ROWS, name, after, is_new=before is None)
         for prefix, old_place, new_place in zip(

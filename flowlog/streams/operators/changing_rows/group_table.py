@@ -96,14 +96,17 @@ class GroupTable(KeyedStates):
         super().__init__(store, serde, fold, on_failure=on_failure, **options)
         if self._fold.needs_guard:
             self._guard = StateGuard(self._serde)
-        self._lists, self._decode_row = lists, decode_row
+        self._lists = lists
+        self._decode_row = decode_row
         self._columns = [(column, b"=%b\0" % column.name.encode()) for column in columns]
-        self._drops_empty, self._on_retraction = drops_empty, on_retraction
+        self._drops_empty = drops_empty
+        self._on_retraction = on_retraction
         self._in_place = None if columns or fold.needs_guard or fold.bind else in_place
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         self._read_ahead(rows)
-        lists, groups = self._lists, dict[bytes, _Group]()
+        lists = self._lists
+        groups = dict[bytes, _Group]()
         if self._in_place is not None:
             rows = self._apply_in_place(rows, groups, self._in_place)
         for row in rows:
@@ -179,8 +182,12 @@ class GroupTable(KeyedStates):
     def _apply(self, group: _Group, row: Row, encoded: bytes, weight: int) -> bool:
         """Add or subtract one row. If that fails, it is reported and nothing has changed."""
         _, (_, _, identity, _), time_ms, message, now_ms = row
-        entry, fold, guard = group.entry, self._fold, self._guard
-        key, state, columns = entry.key, entry.value, self._columns
+        entry = group.entry
+        fold = self._fold
+        guard = self._guard
+        key = entry.key
+        state = entry.value
+        columns = self._columns
         try:
             value = self._decode_row(encoded)
             column_entries = (
@@ -203,7 +210,8 @@ class GroupTable(KeyedStates):
                 guard.undo(entry)
             self._on_failure(error, (key, (None, encoded, identity, 1), time_ms, message, now_ms))
             return False
-        entry.value, group.time_ms = UNSET if state is Tombstone else state, time_ms
+        entry.value = UNSET if state is Tombstone else state
+        group.time_ms = time_ms
         if time_ms > entry.timestamp_ms:
             entry.timestamp_ms = time_ms
         if not entry.is_dirty:
@@ -215,7 +223,8 @@ class GroupTable(KeyedStates):
             if (size := group.size + weight) < 0:
                 report_unknown_row(fold.name)
             if size <= 0:
-                entry.value, size = UNSET, 0
+                entry.value = UNSET
+                size = 0
             group.size = size
         return True
 

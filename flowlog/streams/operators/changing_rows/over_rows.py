@@ -139,8 +139,11 @@ class OverRows(SortedRows):
         cache_entries: int,
     ) -> None:
         super().__init__(store, cache_entries)
-        self._name, self._rules, self._on_failure = name, rules, on_failure
-        self._decode_row, functions = decode_row, rules.functions
+        self._name = name
+        self._rules = rules
+        self._on_failure = on_failure
+        self._decode_row = decode_row
+        functions = rules.functions
         self._reach = (
             max(function.before for function in functions),
             max(function.after for function in functions),
@@ -225,7 +228,8 @@ class OverRows(SortedRows):
             order = self._rules.order_of(self._decode_row(row))
         except Exception:
             return {}  # It was reported when it was new, and is in no list.
-        prefix, removed = list_of(key, _LISTS[FORWARD]), {}
+        prefix = list_of(key, _LISTS[FORWARD])
+        removed = {}
         if (had_count := self._count_copies(prefix, order, identity, -count)) < count:
             report_unknown_row(self._name)
         for copy in range(max(0, had_count - count), had_count):
@@ -268,7 +272,8 @@ class OverRows(SortedRows):
 
     def _change(self, key: bytes, name: bytes, entry: Counted) -> None:
         """Add an entry, or delete it."""
-        names, is_new = (name, inverted(name)), entry.count > 0
+        names = (name, inverted(name))
+        is_new = entry.count > 0
         self.put(list_of(key, _LISTS[FORWARD]), name, entry, is_new=is_new)
         way_back = Counted(int(is_new), time_ms=entry.time_ms)
         self.put(list_of(key, _LISTS[BACKWARD]), names[BACKWARD], way_back, is_new=is_new)
@@ -278,7 +283,8 @@ class OverRows(SortedRows):
 
     def _emit(self, key: bytes, name: bytes, entry: Counted, new: Copies, time_ms: int) -> None:
         """Replace the result that an entry shows."""
-        note, old = _Note(*entry.note), NO_ROW
+        note = _Note(*entry.note)
+        old = NO_ROW
         if note.values is not None:
             old = pack((note.shown_row or entry.row, note.values)), 1
         if old != new:
@@ -289,7 +295,8 @@ class OverRows(SortedRows):
 
     def _mark(self, key: bytes, way: int, name: bytes, count: int, time_ms: int) -> None:
         if (known := self.get(prefix := _marks_of(key, way), name)) is not None:
-            count, time_ms = max(count, known.count), max(time_ms, known.time_ms)
+            count = max(count, known.count)
+            time_ms = max(time_ms, known.time_ms)
         self.put(prefix, name, Counted(count, time_ms=time_ms), is_new=known is None)
 
     def _take_marks(self, prefix: bytes, until: bytes | None) -> tuple[int, int]:
@@ -300,13 +307,15 @@ class OverRows(SortedRows):
         count = time_ms = 0
         while (first := self.first(prefix, 1)) and (until is None or first[0][0] <= until):
             [(name, mark)] = first
-            count, time_ms = max(count, mark.count), max(time_ms, mark.time_ms)
+            count = max(count, mark.count)
+            time_ms = max(time_ms, mark.time_ms)
             self.put(prefix, name, Counted(0, time_ms=mark.time_ms), is_new=False)
         return count, time_ms
 
     def _sweep(self, key: bytes, way: int, limit: int) -> int:
         """Visit a page of rows from the first mark on, and return the cost."""
-        marks, is_last = _marks_of(key, way), way == self._ways[-1]
+        marks = _marks_of(key, way)
+        is_last = way == self._ways[-1]
         [(begin, mark)] = self.first(marks, 1)
         size = min(max(self._page_rows, mark.count), PAGE_ROWS, max(1, limit // self._cost))
         behind, beyond = (self._reach[way], self._reach[1 - way]) if is_last else (0, 0)
@@ -319,7 +328,8 @@ class OverRows(SortedRows):
             name = inverted(row.name) if way == BACKWARD else row.name
             count, marked_ms = self._take_marks(marks, name)
             is_stale = way == BACKWARD and _Note(*row.entry.note).is_stale
-            left_count, time_ms = max(left_count, count, is_stale), max(time_ms, marked_ms)
+            left_count = max(left_count, count, is_stale)
+            time_ms = max(time_ms, marked_ms)
             if not left_count:
                 break
             if end == start + size:
@@ -327,7 +337,8 @@ class OverRows(SortedRows):
                 self._page_rows = 2 * size
                 break
             states = self._states(way, rows[end - 1] if end else None, row)
-            has_changed, row.states[way] = states != row.states[way], states
+            has_changed = states != row.states[way]
+            row.states[way] = states
             left_count = max(left_count - 1, has_changed * max(1, self._reach[way]))
             end += 1
         else:
@@ -343,7 +354,8 @@ class OverRows(SortedRows):
         return 1 + behind + len(visited) * self._cost
 
     def _read_rows(self, key: bytes, way: int, begin: bytes, limit: int) -> list[Placed]:
-        rows, prefix = [], list_of(key, _LISTS[FORWARD])
+        rows = []
+        prefix = list_of(key, _LISTS[FORWARD])
         for name, entry in self.page(list_of(key, _LISTS[way]), begin, limit):
             if way == BACKWARD:
                 row_entry = self.get(prefix, name := inverted(name))
@@ -355,11 +367,14 @@ class OverRows(SortedRows):
         return rows
 
     def _states(self, way: int, neighbour: Placed | None, row: Placed) -> list[Any]:
-        functions, value = self._rules.functions, row.value
-        neighbour_states, is_peer = [None] * len(functions), False
+        functions = self._rules.functions
+        value = row.value
+        neighbour_states = [None] * len(functions)
+        is_peer = False
         if neighbour is not None:
             order = row.name[: _Note(*row.entry.note).order_size]
-            neighbour_states, is_peer = neighbour.states[way], neighbour.name.startswith(order)
+            neighbour_states = neighbour.states[way]
+            is_peer = neighbour.name.startswith(order)
         if way == FORWARD:
             pairs = zip(functions, neighbour_states, strict=True)
             return [function.forward(state, value, is_peer=is_peer) for function, state in pairs]
@@ -373,11 +388,14 @@ class OverRows(SortedRows):
         self, key: bytes, rows: Sequence[Placed], index: int, time_ms: int, *, is_last: bool
     ) -> None:
         """Write a visited row. The last sweep also emits its result."""
-        row, entry = rows[index], rows[index].entry
+        row = rows[index]
+        entry = rows[index].entry
         before = _Note(*entry.note)
-        values, shown_row = before.values, before.shown_row
+        values = before.values
+        shown_row = before.shown_row
         if is_last:
-            values, shown_row = self._values(rows, index), None
+            values = self._values(rows, index)
+            shown_row = None
             new = NO_ROW if values is None else (pack((entry.row, values)), 1)
             self._emit(key, row.name, entry, new, time_ms)
         forward, backward = row.states

@@ -67,7 +67,8 @@ def row_json(serde: Serde[Any], row: Any) -> bytes:
 def pair_serde(left: Serde[Any], right: Serde[Any]) -> Serde[tuple[Any, Any]]:
     """The serde of a join's rows: the left and the right row, or None for one of them."""
 
-    decode_left, decode_right = left.decode, right.decode
+    decode_left = left.decode
+    decode_right = right.decode
 
     def encode(pair: tuple[Any, Any]) -> bytes:
         both = zip((left, right), pair, strict=True)
@@ -143,7 +144,8 @@ class NetChanges:
 
     def note(self, key: bytes, identity: bytes, old: Copies, new: Copies, time_ms: int) -> None:
         if (known := self._states.get(identity)) is not None:
-            old, time_ms = known[1], max(time_ms, known[3])
+            old = known[1]
+            time_ms = max(time_ms, known[3])
         self._states[identity] = key, old, new, time_ms
 
     def take(self) -> list[Update]:

@@ -125,9 +125,11 @@ class RowJoin(SortedRows):
         cache_entries: int,
     ) -> None:
         super().__init__(store, cache_entries)
-        self._name, self._rules = name, rules
+        self._name = name
+        self._rules = rules
         self._on_error = partial(_report_pair, on_failure, on_retraction)
-        self._has_pairs, self._alone = rules.has_pairs, tuple(map(rules.shows_alone, (0, 1)))
+        self._has_pairs = rules.has_pairs
+        self._alone = tuple(map(rules.shows_alone, (0, 1)))
         self._fresh: dict[tuple[bytes, int, bytes], Work] = {}
         self._results = NetChanges()
         stored = (read_entry(value).row for _, value in store.scan(WAITING, None))
@@ -216,15 +218,18 @@ class RowJoin(SortedRows):
 
     def _store_work(self, work: Work, count: int = 1) -> None:
         if is_new := work.number < 0:
-            work.number, self._next_number = self._next_number, self._next_number + 1
+            work.number = self._next_number
+            self._next_number += 1
         entry = Counted(count, pack(work), None, work.time_ms)
         self.put(WAITING + list_of(work.key), work.number.to_bytes(8), entry, is_new=is_new)
 
     def _apply(self, work: Work, limit: int) -> tuple[int, bool]:
         """Let a change meet some rows. Returns how many, and whether those were the last."""
-        key, side = work.key, work.side
+        key = work.key
+        side = work.side
         start = len(key).to_bytes(4) + key  # As `list_of`.
-        own, other = start + _SIDES[side], start + _SIDES[1 - side]
+        own = start + _SIDES[side]
+        other = start + _SIDES[1 - side]
         before = self.get(own, work.identity)
         old: Copies = NO_ROW if before is None else (before.row, before.count)
         if old[1] + work.weight < 0:
@@ -233,7 +238,8 @@ class RowJoin(SortedRows):
         new: Copies = (old[0] if work.row is None else work.row, count) if count > 0 else NO_ROW
         if old == new:
             return 0, True
-        read_count, has_key = 0, not key.startswith(NO_KEY)
+        read_count = 0
+        has_key = not key.startswith(NO_KEY)
         is_only = has_key and self._alone[1 - side] and self._is_only(work, own, old, new)
         if has_key and (self._has_pairs or is_only or self._rules.condition is not None):
             if work.next_name:
@@ -251,11 +257,10 @@ class RowJoin(SortedRows):
                 had_match = has_match = has_key and bool(self.first(other, 1))
             else:
                 note = work.match_count
-                had_match, has_match = before is not None and before.note > 0, note > 0
-            old_result, new_result = (
-                self._if_alone(work.side, old, had_match),
-                self._if_alone(work.side, new, has_match),
-            )
+                had_match = before is not None and before.note > 0
+                has_match = note > 0
+            old_result = self._if_alone(work.side, old, had_match)
+            new_result = self._if_alone(work.side, new, has_match)
             self._note(work, work.identity, None, old_result, new_result, work.time_ms)
         entry = Counted(new[1], new[0] or b"", note, work.time_ms)
         self.put(own, work.identity, entry, is_new=before is None)
@@ -282,14 +287,17 @@ class RowJoin(SortedRows):
         is_only: bool,
     ) -> None:
         """Emit what a change means for these entries of the other side."""
-        key, own, is_left = work.key, work.identity, work.side == LEFT
-        (old_row, old_count), (new_row, new_count), rules = old, new, self._rules
-        matched, matches = old_row is not None, new_row is not None
+        key = work.key
+        own = work.identity
+        is_left = work.side == LEFT
+        old_row, old_count = old
+        new_row, new_count = new
+        rules = self._rules
+        matched = old_row is not None
+        matches = new_row is not None
         for name, entry in rows:
-            row, time_ms = (
-                entry.row,
-                entry.time_ms if entry.time_ms > work.time_ms else work.time_ms,
-            )
+            row = entry.row
+            time_ms = entry.time_ms if entry.time_ms > work.time_ms else work.time_ms
             if rules.condition is not None:
                 matched = self._matches(work, old_row, name, row, is_new=False)
                 matches = self._matches(work, new_row, name, row, is_new=True)
@@ -329,7 +337,8 @@ class RowJoin(SortedRows):
             counted = Counted(entry.count, entry.row, match_count, entry.time_ms)
             self.put(prefix, name, counted, is_new=False)
         if is_only:
-            copies, side = (entry.row, entry.count), 1 - work.side
+            copies = (entry.row, entry.count)
+            side = 1 - work.side
             old_result, new_result = (
                 self._if_alone(side, copies, has_match) for has_match in (not matches, matches)
             )
@@ -410,14 +419,16 @@ class RangeJoin(RowJoin):
         has_failures = any(name.startswith(_FAILS) for name, _ in self.first(by_value, 1))
         if has_failures or low == _FAILS or high == NONE:
             return None
-        size, end = min(limit, PAGE_ROWS if work.next_name else SPARE_ENTRIES), prefix_end(high)
+        size = min(limit, PAGE_ROWS if work.next_name else SPARE_ENTRIES)
+        end = prefix_end(high)
         assert end is not None, "a value begins with a letter"
         page = [
             named for named in self.page(by_value, work.next_name or low, size) if named[0] < end
         ]
         identities = (name[entry.note :] for name, entry in page)
         rows = [(identity, entry) for identity in identities if (entry := self.get(left, identity))]
-        old, new = (before.row, before.count), (work.row, before.count)
+        old = (before.row, before.count)
+        new = (work.row, before.count)
         self._meet(work, old, new, left, rows, is_only=False)
         if len(page) == size:
             work.next_name = page[-1][0] + b"\0"

@@ -42,8 +42,10 @@ class RowTable(Table):
     ) -> None:
         """`window_bytes`: the table's key is the record's, followed by so many last bytes of the identity."""
         super().__init__(cache_entries)
-        self._stored, self._decode = StoreCache(store), serde.decode
-        self._identities, self._window_bytes = identities, window_bytes
+        self._stored = StoreCache(store)
+        self._decode = serde.decode
+        self._identities = identities
+        self._window_bytes = window_bytes
         self._latest: dict[bytes, tuple[bytes | None, int]] = {}
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
@@ -52,7 +54,8 @@ class RowTable(Table):
             if key is None:
                 self.dropped_count += 1
                 continue
-            prefix, window = list_of(key), identity[len(identity) - self._window_bytes :]
+            prefix = list_of(key)
+            window = identity[len(identity) - self._window_bytes :]
             entry = self._identities.get(prefix, window)
             before = [] if entry is None else entry.note
             shown, shown_ms = self._row_of(key + window) if before else (None, -1)
@@ -72,9 +75,11 @@ class RowTable(Table):
                 by_identity[identity] = left_count, row
             else:
                 by_identity.pop(identity, None)
-            after, row = [[name, copies, row] for name, (copies, row) in by_identity.items()], None
+            after = [[name, copies, row] for name, (copies, row) in by_identity.items()]
+            row = None
             if after:
-                row, after[-1][2] = after[-1][2], None
+                row = after[-1][2]
+                after[-1][2] = None
             if row != shown:
                 self._latest[key + window] = row, max(time_ms, shown_ms)
             if after != before:

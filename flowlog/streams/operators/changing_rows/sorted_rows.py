@@ -137,7 +137,8 @@ class SortedRows(Operator):
 
     def put(self, prefix: bytes, name: bytes, entry: Counted, *, is_new: bool) -> None:
         """Write an entry. One with a count of 0 deletes the entry that is there."""
-        row_key, pending = prefix + name, self._pending
+        row_key = prefix + name
+        pending = self._pending
         if entry.count:
             if is_new and row_key not in pending:
                 self._new.add(row_key)
@@ -158,7 +159,8 @@ class SortedRows(Operator):
                 insort(self._names_beyond_heads[prefix], name)
             unwritten[name] = entry
             return
-        self._changed_heads[prefix], entries = head, head.entries
+        entries = head.entries
+        self._changed_heads[prefix] = head
         if entry.count:
             if name not in entries:
                 insort(head.names, name)
@@ -184,7 +186,8 @@ class SortedRows(Operator):
         before = self.get(prefix, name)
         count = 0 if before is None else before.count
         if weight < 0 and before is not None:
-            row, note = before.row, before.note
+            row = before.row
+            note = before.note
         entry = Counted(max(0, count + weight), row, note, time_ms)
         self.put(prefix, name, entry, is_new=before is None)
         return count
@@ -200,14 +203,16 @@ class SortedRows(Operator):
                 self._evict()
             head = self._heads[prefix] = _Head([], {}, b"")
             self._cached_count += 1
-        names, entries = head.names, head.entries
+        names = head.names
+        entries = head.entries
         if head.end is None:
             if len(names) <= 1 <= limit:  # Most lists of a join are so short.
                 return [*entries.items()]
         elif len(names) < limit:
             # A read may pass all unwritten entries, so with many of those it reads more at once.
             spare = max(SPARE_ENTRIES, len(self._beyond_heads.get(prefix, ())) // SPARE_ENTRIES)
-            head.size, wanted = max(head.size, limit + 2 * spare), limit - len(names) + spare
+            head.size = max(head.size, limit + 2 * spare)
+            wanted = limit - len(names) + spare
             more = self._read(prefix, head.end, wanted)
             names += map(_name_of, more)
             entries.update(more)
@@ -227,7 +232,8 @@ class SortedRows(Operator):
 
     def _read(self, prefix: bytes, begin: bytes, limit: int) -> list[Named]:
         """Like `page`, from a name beyond the list's head."""
-        unwritten, size = self._beyond_heads.get(prefix), len(prefix)
+        unwritten = self._beyond_heads.get(prefix)
+        size = len(prefix)
         rows = self._store.scan(prefix + begin, prefix_end(prefix))
         if not unwritten:
             return [(key[size:], read_entry(value)) for key, value in islice(rows, limit)]
@@ -252,7 +258,8 @@ class SortedRows(Operator):
             )
             for row_key, entry in self._pending.items()
         ]
-        self._pending, self._new = {}, set()
+        self._pending = {}
+        self._new = set()
         return Flushed(
             [
                 (row_key, encoded and pack_timestamp(time_ms) + encoded)
@@ -288,7 +295,8 @@ class SortedRows(Operator):
 
     def _evict(self) -> None:
         """Forget the lists that were read the longest time ago."""
-        heads, changed = self._heads, self._changed_heads
+        heads = self._heads
+        changed = self._changed_heads
         while self._cached_count > self.cache_entries and len(heads) > len(changed):
             prefix, head = heads.popitem(last=False)
             if prefix in changed:

@@ -24,7 +24,8 @@ class SplitList:
     """One key's values, in a lower and an upper part. No value may be the beginning of another."""
 
     def __init__(self, lists: SortedRows, key: bytes, name: bytes) -> None:
-        self._lists, self._sizes = lists, list_of(key, b"%" + name)
+        self._lists = lists
+        self._sizes = list_of(key, b"%" + name)
         self._parts = {part: list_of(key, part + name) for part in (_LOWER, _UPPER)}
 
     def add(self, value: bytes, weight: int, time_ms: int) -> bool:

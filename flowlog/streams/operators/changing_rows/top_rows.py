@@ -58,9 +58,13 @@ class TopRows(SortedRows):
         its entry's name, for `ExpiredRows`. A row of an expired window is late: its rivals may be gone.
         """
         super().__init__(store, cache_entries, is_swept=retention_ms is not None)
-        self._name, self._order_of, self._rules = name, order_of, rules
-        self._only_grows, self._retention_ms = only_grows, retention_ms
-        self._on_failure, self._on_retraction = on_failure, on_retraction
+        self._name = name
+        self._order_of = order_of
+        self._rules = rules
+        self._only_grows = only_grows
+        self._retention_ms = retention_ms
+        self._on_failure = on_failure
+        self._on_retraction = on_retraction
         self._before: dict[bytes, list[Counted]] = {}
         """For each changed key, its first entries as of the last flush."""
         self._times: dict[bytes, int] = {}
@@ -95,7 +99,8 @@ class TopRows(SortedRows):
         for row_key in row_keys:
             prefix = list_of(key := leading_key(row_key))
             if key not in self._before:
-                self._before[key], self._times[key] = self._top(prefix), time_ms
+                self._before[key] = self._top(prefix)
+                self._times[key] = time_ms
             self.put(prefix, row_key[len(prefix) :], Counted(0, time_ms=time_ms), is_new=False)
         return True
 
@@ -112,11 +117,14 @@ class TopRows(SortedRows):
         for key, before in self._before.items():
             if (after := self._top(list_of(key))) == before:
                 continue
-            old, new, time_ms = self._shown(key, before), self._shown(key, after), self._times[key]
+            old = self._shown(key, before)
+            new = self._shown(key, after)
+            time_ms = self._times[key]
             for identity in dict.fromkeys(chain(old, new)):
                 both = old.get(identity, NO_ROW), new.get(identity, NO_ROW)
                 changes.note(key, identity, *both, time_ms)
-        self._before, self._times = {}, {}
+        self._before = {}
+        self._times = {}
         flushed = super().flush()
         flushed.updates = changes.take()
         return flushed

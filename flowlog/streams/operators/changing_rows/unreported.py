@@ -99,7 +99,8 @@ class UnreportedFailures(SortedRows):
         `commit`: a number above those of the task's earlier commits.
         """
         age = self._ages.setdefault(place, _Age(commit))
-        age.last, age.raised = commit, raised if len(self._ages) <= RAISED_MAX else None
+        age.raised = raised if len(self._ages) <= RAISED_MAX else None
+        age.last = commit
         self.add(*place, count, max(0, failure.time_ms), pack(failure))
         self._retracted.discard(place)
 

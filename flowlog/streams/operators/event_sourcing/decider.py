@@ -165,7 +165,8 @@ class Decider(KeyedStates):
             store, SNAPSHOTS, fold, on_failure=outlet.on_failure, cache_entries=cache_entries
         )
         self._model = model
-        self._key_serde, self._state_serde = key_serde, state_serde
+        self._key_serde = key_serde
+        self._state_serde = state_serde
         self._ids = ids
         self._keyring = keyring
         self._outlet = outlet
@@ -221,10 +222,14 @@ class Decider(KeyedStates):
     def _on_command(
         self, entry: Entry, raw: bytes, time_ms: int, message: Any, headers: Mapping[str, Any]
     ) -> Iterator[tuple[Any, EventMessage]]:
-        key, send, topics = entry.key, self._outlet.send, self._model.topics
-        offset, copy_of = message.offset(), headers.get(records.COPY_OF)
+        key = entry.key
+        send = self._outlet.send
+        topics = self._model.topics
+        offset = message.offset()
+        copy_of = headers.get(records.COPY_OF)
         if message.partition() != self._outlet.partition:  # It was waiting when its key moved here.
-            offset, copy_of = -1, copy_of or _place_of(message, time_ms)
+            offset = -1
+            copy_of = copy_of or _place_of(message, time_ms)
         elif entry.value is UNSET and not self._outlet.is_own_key(
             key
         ):  # another partitioner or count
@@ -232,14 +237,16 @@ class Decider(KeyedStates):
             tags += [] if copy_of else [(records.COPY_OF, _place_of(message, time_ms))]
             send(topics.commands, key, raw, time_ms, tags, message)
             return
-        before, self._is_replaying = self._snapshot(entry), False
+        before = self._snapshot(entry)
+        self._is_replaying = False
         self._ids.begin(key, time_ms)
         # The time tells a topic that was created anew, whose offsets begin again.
         is_decided = 0 <= offset <= before.command_offset and time_ms <= entry.timestamp_ms
         if is_decided or self._is_known_copy(copy_of):
             log.info(_SKIPS, self._model.name, extra=RARELY)
             return
-        command_id, events = headers.get(records.ID), list[Any]()
+        command_id = headers.get(records.ID)
+        events = list[Any]()
         if command_id and (first := self._ids.get(_BY_ID + command_id)) is not UNSET:
             outcome = _decode_outcome(first)
             outcome = outcome._replace(verdict=replace(outcome.verdict, repeated=True))
@@ -261,10 +268,12 @@ class Decider(KeyedStates):
         origin += [(records.SENT_TO, copy_of)] if copy_of else []
         era = self._keyring.era_of(key) if self._keyring else 0
         origin += [(sealed.ERA, b"%d" % era)] if self._keyring else []
-        shared, chain = [*origin, *_passed_on(headers)], headers.get(records.CORRELATION_ID)
+        shared = [*origin, *_passed_on(headers)]
+        chain = headers.get(records.CORRELATION_ID)
         shared += [] if self._outlet.has_event_ids() else [(records.ID_BY_COMMAND, b"")]
         for index, event in enumerate(events):
-            version, encoded = before.version + 1 + index, outcome.events[index]
+            version = before.version + 1 + index
+            encoded = outcome.events[index]
             own_id = event_id(topics.events, key, era, version, time_ms, headers)
             chain = chain or own_id
             tags = [(records.VERSION, b"%d" % version), *shared]
@@ -289,11 +298,9 @@ class Decider(KeyedStates):
         """
         if not place or not (place_match := _PLACE.fullmatch(place)):
             return
-        name, offset, time_ms = (
-            _FORWARDED + place_match[1],
-            int(place_match[2]),
-            int(place_match[3]),
-        )
+        name = _FORWARDED + place_match[1]
+        offset = int(place_match[2])
+        time_ms = int(place_match[3])
         last = self._ids.get(name)
         _, last_offset, *times_ms = (0, -1, time_ms) if last is UNSET else map(int, last.split())
         if offset > last_offset or time_ms > times_ms[0]:
@@ -304,7 +311,8 @@ class Decider(KeyedStates):
         self, key: bytes, before: Snapshot, raw: bytes, time_ms: int, headers: Mapping[str, Any]
     ) -> tuple[_Outcome, list[Any]]:
         """The outcome, and the events as objects."""
-        model, version = self._model, before.version
+        model = self._model
+        version = before.version
         try:
             command = model.commands.decode(raw)
             expected = int(headers.get(records.EXPECTED_VERSION) or version)
@@ -342,7 +350,8 @@ class Decider(KeyedStates):
 
         Events are applied as they are read back, so a replay gives the same state.
         """
-        model, state = self._model, self._state_serde.decode(stored)
+        model = self._model
+        state = self._state_serde.decode(stored)
         for event in events:
             state = model.apply(state, model.events.decode(event), ctx)
         return self._state_serde.encode(state)
@@ -350,7 +359,8 @@ class Decider(KeyedStates):
     def _answer(
         self, key: bytes, outcome: _Outcome, origin: Headers, reply: bytes | None, message: Any
     ) -> None:
-        verdict, tags = outcome.verdict, list(origin)
+        verdict = outcome.verdict
+        tags = list(origin)
         if reply is not None:
             tags.append((records.REPLY, reply))
         elif verdict.status in ("rejected", "conflict", "invalid"):
@@ -382,7 +392,8 @@ class Decider(KeyedStates):
         return snapshot._replace(oldest_id_ms=min(snapshot.oldest_id_ms, now_ms))
 
     def _forget_expired(self, snapshot: Snapshot, now_ms: int) -> Snapshot:
-        ids, oldest_ms = self._ids, _NEVER
+        ids = self._ids
+        oldest_ms = _NEVER
         for name in ids.keys(_BY_TIME, None):
             if (at_ms := int.from_bytes(name[1:9])) >= now_ms - self._model.remember_ms:
                 oldest_ms = at_ms
@@ -417,12 +428,15 @@ class Decider(KeyedStates):
             return event, tags
         if (secret := self._ids.get(_SECRET)) is UNSET:
             secret = self._keep_secret(keyring.random_bytes(sealed.SECRET_BYTES))
-            name, now_ms = sealed.secret_name(key, keyring.era_of(key)), self._outlet.wall_clock()
+            name = sealed.secret_name(key, keyring.era_of(key))
+            now_ms = self._outlet.wall_clock()
             self._outlet.send(self._model.secrets_topic, name, secret, now_ms, None, message)
         return sealed.seal(secret, keyring.random_bytes, key, version, event, tags)
 
     def _unsealed(self, message: Any, headers: Mapping[str, Any]) -> EventMessage:
-        key, stored, tags = message.key(), message.value(), message.headers()
+        key = message.key()
+        stored = message.value()
+        tags = message.headers()
         if sealed.ERA not in headers:
             return replayed(message, stored, tags)
         if self._keyring is None:
@@ -442,7 +456,8 @@ class Decider(KeyedStates):
     def _on_event(
         self, entry: Entry, raw: bytes, time_ms: int, message: Any, headers: Mapping[str, Any]
     ) -> Iterator[tuple[Any, EventMessage]]:
-        before, version_text = self._snapshot(entry), headers.get(records.VERSION) or b""
+        before = self._snapshot(entry)
+        version_text = headers.get(records.VERSION) or b""
         if version_text.isdigit() and int(version_text) <= before.version:
             return
         if entry.value is UNSET and self._outlet.has_moved(entry.key):
@@ -512,7 +527,8 @@ class Decider(KeyedStates):
         return snapshot
 
     def _keep(self, entry: Entry, snapshot: Snapshot, time_ms: int) -> None:
-        entry.value, entry.timestamp_ms = snapshot, max(entry.timestamp_ms, time_ms)
+        entry.timestamp_ms = max(entry.timestamp_ms, time_ms)
+        entry.value = snapshot
         if not entry.is_dirty:
             entry.is_dirty = True
             self._dirty.append(entry)

@@ -55,7 +55,8 @@ def missing_ids(message: Any, headers: Mapping[str, Any]) -> list[tuple[str, byt
     """The headers that a record of the events topic lacks if an earlier release wrote it."""
     if EVENT_ID in headers:
         return []
-    version, time_ms = int(headers[VERSION]), message.timestamp()[1]
+    version = int(headers[VERSION])
+    time_ms = message.timestamp()[1]
     own_id = event_id(message.topic(), message.key(), era_in(headers), version, time_ms, headers)
     return [(EVENT_ID, own_id), (CORRELATION_ID, own_id), (ID_BY_COMMAND, b"")]
 
@@ -69,7 +70,8 @@ def chain_headers(message: Any) -> list[tuple[str, bytes]]:
     if message is None:
         return []
     headers = dict(message.headers() or ())
-    cause, chain = headers.get(EVENT_ID), headers.get(CORRELATION_ID)
+    cause = headers.get(EVENT_ID)
+    chain = headers.get(CORRELATION_ID)
     ids = [(CORRELATION_ID, chain if _is_id(chain) else _new_chain(message))]
     return [(CAUSATION_ID, cause), *ids] if _is_id(cause) else ids
 

@@ -19,7 +19,9 @@ class EventMessage:
     __slots__ = ("_headers", "_source", "_value")
 
     def __init__(self, source: Any, value: bytes, headers: Headers) -> None:
-        self._source, self._value, self._headers = source, value, headers
+        self._source = source
+        self._value = value
+        self._headers = headers
 
     def value(self) -> bytes:
         return self._value

@@ -23,8 +23,10 @@ class HandlerCtx:
     def __init__(
         self, key_serde: Serde[Any], key: bytes, timestamp_ms: int, metadata: Mapping[str, str]
     ) -> None:
-        self._key_serde, self._key = key_serde, key
-        self._timestamp_ms, self._metadata = timestamp_ms, metadata
+        self._key_serde = key_serde
+        self._key = key
+        self._timestamp_ms = timestamp_ms
+        self._metadata = metadata
 
     @property
     def key(self) -> Any:

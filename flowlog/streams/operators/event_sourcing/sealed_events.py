@@ -64,7 +64,8 @@ def seal(
     """The stored form of an event and of its headers."""
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-    cipher, place = AESGCM(secret), b"%d:%s" % (version, key)
+    cipher = AESGCM(secret)
+    place = b"%d:%s" % (version, key)
 
     def encrypted(plain: bytes, authenticated: bytes) -> bytes:
         nonce = random_bytes(NONCE_BYTES)

@@ -126,7 +126,8 @@ class Frontiers:
         return history[0][1] if history[0][0] <= now_s - LAG_S else {}
 
     def _is_loading(self, view: str) -> bool:
-        topics, logs = self.views[view].topics, self.logs or {}
+        topics = self.views[view].topics
+        logs = self.logs or {}
         if any(logs[topic].complete_lsn is None for topic in topics & logs.keys()):
             return True
         is_unread = any(self._lsn(topic, self.positions) < 0 for topic in topics)
@@ -136,7 +137,8 @@ class Frontiers:
 
     def awaited(self, view: str) -> set[str]:
         """The topics whose rows an incomplete view lacks. It is empty if the view has whole transactions."""
-        sources, logs = self.views[view], self.logs
+        sources = self.views[view]
+        logs = self.logs
         if logs is None:
             return set(sources.topics)
         awaited = set(sources.topics - logs.keys())
@@ -159,7 +161,8 @@ class Frontiers:
 
         A source that has samples is not to blame: its rows are on their way.
         """
-        sources, logs = self.views[view], self.logs or {}
+        sources = self.views[view]
+        logs = self.logs or {}
         heads = [head for name, head in self._waiting.heads() if name == view]
         lagging = self.awaited(view)
         for topics in self._by_database(sources.topics):
@@ -180,7 +183,8 @@ class Frontiers:
 
     def _lsn(self, topic: str, positions: Mapping[str, LogPosition]) -> int:
         """A topic's LSN among these positions; -1 if they have none of its present generation."""
-        log, position = (self.logs or {}).get(topic), positions.get(topic, NOTHING)
+        log = (self.logs or {}).get(topic)
+        position = positions.get(topic, NOTHING)
         return position.lsn if log and log.generation == position.generation else -1
 
     def _by_database(self, topics: Collection[str]) -> Iterator[set[str]]:

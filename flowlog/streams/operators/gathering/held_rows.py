@@ -69,8 +69,10 @@ class HeldRows(Operator):
     ) -> None:
         """`result_of` splits a stored value of the table into its time and what `decode` takes."""
         super().__init__()
-        self._store, self._table_store = store, table_store
-        self._result_of, self._decode = result_of, decode
+        self._store = store
+        self._table_store = table_store
+        self._result_of = result_of
+        self._decode = decode
         stored = store.get(_HOLD)
         self.hold = Hold.NONE if stored is None else Hold(unpack_value(stored)[1][0])
         """As of the last flush."""
@@ -121,11 +123,13 @@ class HeldRows(Operator):
         if self.hold != self.stored_hold:
             self._write(_HOLD, bytes([self.hold]) if self.hold else None, 0)
         self.due = iter(()) if self.awaits_commit and not self.follows_due_step() else None
-        flushed, self._flushed = self._flushed, Flushed()
+        flushed = self._flushed
+        self._flushed = Flushed()
         return flushed
 
     def written(self, stream_time_ms: int) -> None:
-        self.stored_hold, self.closing_row = self.hold, None
+        self.stored_hold = self.hold
+        self.closing_row = None
 
     def cached_count(self) -> int:
         return 0
@@ -139,7 +143,9 @@ class HeldRows(Operator):
             else:  # Nothing may be left of a key that was never published, as after an erasure.
                 is_published = self._table_store.get(key) is not None
                 self._write(_ROWS + key, b"-" if is_published else None, times_ms[key])
-        flushed.changes, flushed.changelog, flushed.updates = [], [], []
+        flushed.changes = []
+        flushed.changelog = []
+        flushed.updates = []
         self.hold = max(self.hold, Hold.NO_ANSWER if self.is_filling() else Hold.EARLIER_ANSWER)
         self._next_key = _ROWS
 
@@ -208,7 +214,9 @@ class WithHeldRows:
     def __init__(
         self, table_store: Store, held_store: Store, is_holding: Callable[[], bool]
     ) -> None:
-        self._table_store, self._held_store, self._is_holding = table_store, held_store, is_holding
+        self._table_store = table_store
+        self._held_store = held_store
+        self._is_holding = is_holding
 
     def get(self, key: bytes) -> bytes | None:
         held = self._held_store.get(_ROWS + key) if self._is_holding() else None

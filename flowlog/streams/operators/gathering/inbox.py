@@ -65,7 +65,8 @@ class Inbox(Operator):
     def __init__(self, store: Store, changelog_ids: Mapping[str, str]) -> None:
         """`changelog_ids`: for each channel that this code has, the id that its loads must name."""
         super().__init__()
-        self._store, self._changelog_ids = store, changelog_ids
+        self._store = store
+        self._changelog_ids = changelog_ids
         self._writes = PendingWrites()
         self.waiting = WaitingRows(store, self._writes)
         self._open: dict[bytes, list[_WaitingPart]] = {}
@@ -180,7 +181,8 @@ class Inbox(Operator):
         stored = self._store.get(row_key)
         assert stored is not None, "it was there at the start"
         self._writes.delete(row_key, 0)
-        offset, place = int.from_bytes(row_key[1:9]), int.from_bytes(row_key[9:])
+        offset = int.from_bytes(row_key[1:9])
+        place = int.from_bytes(row_key[9:])
         return self._open_load(unpack_load(unpack_value(stored)[1]), offset, place)
 
     def _open_load(self, load: Load, offset: int, place: int) -> Iterator[Delivery]:

@@ -117,7 +117,8 @@ def pack_rows(rows: Iterable[tuple[Any, ...]]) -> msgspec.Raw:
 
 def unpack_rows(load: Load, part_offset: int) -> list[ParcelRow]:
     """The rows of a load, as messages."""
-    rows, channel = _unpack_rows(load.rows), load.channel
+    rows = _unpack_rows(load.rows)
+    channel = load.channel
     for row in rows:
         row.channel = channel
         row.part_offset = part_offset
@@ -126,7 +127,8 @@ def unpack_rows(load: Load, part_offset: int) -> list[ParcelRow]:
 
 def split_load(load: Load, run_count: int) -> tuple[Load, Load]:
     """A load with the first so many runs, and one with the others."""
-    rows, runs = _unpack_raw_rows(load.rows), load.runs
+    rows = _unpack_raw_rows(load.rows)
+    runs = load.runs
     count = sum(run.row_count for run in runs[:run_count])
     first = replace(load, rows=msgspec.Raw(pack(rows[:count])), runs=runs[:run_count])
     return first, replace(load, rows=msgspec.Raw(pack(rows[count:])), runs=runs[run_count:])

@@ -205,7 +205,8 @@ class WaitingRows:
         if (queue := next(filter(self._is_due, self._queues.values()), None)) is None:
             return None
         row_key, load = queue.head
-        bound, positions = self._bound_of(load), [run.position or NOTHING for run in load.runs]
+        bound = self._bound_of(load)
+        positions = [run.position or NOTHING for run in load.runs]
         count = next((at for at, position in enumerate(positions) if position > bound), None)
         if view := self._views[load.channel]:
             self.raise_cut(view, load.topic, max(positions[:count]))

@@ -102,12 +102,15 @@ class AsOfJoin(Operator):
         super().__init__(cache_entries)
         self._name = name
         self._store = store
-        self._input_time, self._may_split_causes = input_time, may_split_causes
+        self._input_time = input_time
+        self._may_split_causes = may_split_causes
         self._released: dict[int, Any] = {}  # by identity, the messages joined since the last flush
-        self._left, self._right = left, right
+        self._left = left
+        self._right = right
         self._join = join
         self._is_inner = is_inner
-        self._history_ms, self._grace_ms = history_ms, grace_ms
+        self._history_ms = history_ms
+        self._grace_ms = grace_ms
         self._on_failure = on_failure
         self._writes = PendingWrites()
         self._versions: list[dict[bytes, list[Version]]] = [{} for _ in range(table_count)]
@@ -121,7 +124,8 @@ class AsOfJoin(Operator):
         self._sequence = 0
         for stored_key, stored in store.scan(b"r", b"s"):
             _, timestamp_ms, sequence = _RECORD.unpack_from(stored_key)
-            key, encoded = stored_key[_RECORD.size :], unpack_value(stored)[1]
+            key = stored_key[_RECORD.size :]
+            encoded = unpack_value(stored)[1]
             self._sequence = max(self._sequence, sequence)
             heappush(self._waiting.heap, (timestamp_ms, sequence, key, encoded, None))
             if len(self._waiting.heap) > cache_entries // 2:
@@ -178,7 +182,8 @@ class AsOfJoin(Operator):
         results: list[Joined] = []
         self._now_ms = stream_time_ms
         until_ms = input_ms - self._grace_ms if self._grace_ms else inf
-        queue, heap = self._waiting, self._waiting.heap
+        queue = self._waiting
+        heap = self._waiting.heap
         while queue.has_due(until_ms) if queue.spilled.first else heap and heap[0][0] <= until_ms:
             timestamp_ms, sequence, key, encoded, message = heappop(heap)
             self._writes.delete(_RECORD.pack(b"r", timestamp_ms, sequence) + key, timestamp_ms)
@@ -206,7 +211,8 @@ class AsOfJoin(Operator):
 
     def flush(self) -> Flushed:
         """What changed since the last flush; results were emitted before."""
-        released, self._released = self._released, {}
+        released = self._released
+        self._released = {}
         if released and not self._may_split_causes():
             # `ctx.id` counts a message's results within a commit, so the rest would repeat its ids.
             heap = self._waiting.heap
@@ -311,7 +317,8 @@ class AsOfJoin(Operator):
 
         A table that is far ahead of the records has more versions than fit the memory.
         """
-        versions, begin = self._versions[table][key], _version_key(table, key, from_ms)
+        versions = self._versions[table][key]
+        begin = _version_key(table, key, from_ms)
         spare_count = min(_READ_AHEAD, self.cache_entries)
         for stored_key, stored in self._store.scan(begin, prefix_end(begin[: -_TIME.size])):
             [timestamp_ms] = _TIME.unpack(stored_key[-_TIME.size :])

@@ -234,9 +234,11 @@ class Subscriptions(Operator):
                     yield from self._next_answers(foreign_key)
 
     def _next_answers(self, foreign_key: bytes) -> Iterator[Update]:
-        prefix, next_key = _prefix(foreign_key), self._unanswered[foreign_key]
+        prefix = _prefix(foreign_key)
+        next_key = self._unanswered[foreign_key]
         rows = list(islice(self._store.scan(prefix + next_key, prefix_end(prefix)), PAGE_ROWS))
-        answered, commit_count = self._answered.get(foreign_key, ()), self._commit_count
+        answered = self._answered.get(foreign_key, ())
+        commit_count = self._commit_count
         for stored_key, stored in rows:
             left_key = stored_key[len(prefix) :]
             self._unanswered[foreign_key] = left_key + b"\0"

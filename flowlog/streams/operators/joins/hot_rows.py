@@ -135,7 +135,8 @@ class HotRows:
         by_key = self.by_key
         if not (gone := list(chain.from_iterable(batches))):
             return
-        last_sequence, after = gone[-1][1], (max(map(TIME, gone)) + 1,)
+        last_sequence = gone[-1][1]
+        after = (max(map(TIME, gone)) + 1,)
         for key, own_count in Counter(map(KEY, gone)).items():
             if len(rows := by_key[key]) == own_count:
                 del by_key[key]

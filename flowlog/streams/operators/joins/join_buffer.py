@@ -105,7 +105,9 @@ class JoinBuffer:
         self.pack_count = 0
         self.row_bytes = _ROW_BYTES
         """An estimate of the memory that a row takes."""
-        self._store, self._side, self._keep_ms = store, side, keep_ms
+        self._store = store
+        self._side = side
+        self._keep_ms = keep_ms
         self._batches: list[_Batch] = []
         self._dropped: list[_Batch] = []
         """Expired batches whose rows are still in `hot`, at most until the next commit."""
@@ -157,7 +159,8 @@ class JoinBuffer:
         if from_ms < 0 <= end_ms:  # A negative time sorts after all others.
             ranges = [(from_ms, 0), (0, end_ms)]
         for begin_ms, until_ms in ranges:
-            begin, last = self._row_key(key, begin_ms, 0), self._row_key(key, until_ms - 1, 2**63)
+            begin = self._row_key(key, begin_ms, 0)
+            last = self._row_key(key, until_ms - 1, 2**63)
             for row_key, stored in self._store.scan(begin, last):
                 row = _single_row(row_key, stored)
                 if row[1] not in self._taken and row[1] not in self._taken_before_flush:
@@ -213,7 +216,8 @@ class JoinBuffer:
         new_count = self.hot.new_count
         if new_count >= BATCH_ROWS or (new_count and self.hot.newest_ms < before_ms):
             self._end_batch()
-        count, self._is_behind = 0, False
+        count = 0
+        self._is_behind = False
         for batch in self._batches:
             if batch.last_ms >= before_ms:
                 break
@@ -312,8 +316,10 @@ class JoinBuffer:
                 flushed.changelog.append((row_key, None, timestamp_ms))
         self._deletes.clear()
         self._expired_in_packs = 0
-        self._taken_before_flush, self._taken = self._taken, set()
-        self._flushed_count, self._unstored_count = self._unstored_count, 0
+        self._taken_before_flush = self._taken
+        self._taken = set()
+        self._flushed_count = self._unstored_count
+        self._unstored_count = 0
 
     def _end_batch(self) -> None:
         if self.hot.new_count:
@@ -357,13 +363,15 @@ class JoinBuffer:
     def written(self, *, kept_rows: int, step_rows: int) -> None:
         """Evict the oldest single rows and continue the sweep, once the flush is stored."""
         self._taken_before_flush.clear()
-        count, surplus = 0, len(self) - kept_rows
+        count = 0
+        surplus = len(self) - kept_rows
         for batch in self._batches:
             if surplus <= 0 or not batch.is_stored or batch.slot is not None:
                 break
             for row in self.hot.read(batch.rows):
                 self._note_cold(row, kept_rows)
-            count, surplus = count + 1, surplus - len(batch.rows)
+            count += 1
+            surplus -= len(batch.rows)
         if count:
             self._drop_batches(count)
         self._forget_dropped()
@@ -405,9 +413,12 @@ class JoinBuffer:
         if len(row_keys) == limit:
             sweep.next_key = row_keys[-1] + b"\0"
         elif sweep.has_rows:
-            self._sweep, self._cold_keys = None, sweep.keys
+            self._cold_keys = sweep.keys
+            self._sweep = None
         else:
-            self._sweep, self._cold_keys, self.cold_until_ms = None, bytearray(), -inf
+            self._sweep = None
+            self._cold_keys = bytearray()
+            self.cold_until_ms = -inf
 
     # Restoring
 
@@ -423,7 +434,8 @@ class JoinBuffer:
             rows = decode_pack(unpack_value(stored)[1])
             slots.update(dict.fromkeys(map(SEQUENCE, rows), _SLOT.unpack(row_key)[2]))
             hot += rows
-        packed_count, last_sequence = len(hot), max(slots, default=0)
+        packed_count = len(hot)
+        last_sequence = max(slots, default=0)
         for row_key, row in self._single_rows():
             if row[1] in slots:
                 self._deletes[row_key] = row[0]  # Without a transaction, a commit was cut short.
@@ -441,15 +453,18 @@ class JoinBuffer:
         for slot, slot_rows in groupby(sorted(rows, key=SEQUENCE), lambda row: slots.get(row[1])):
             for row in slot_rows:
                 self.hot.add(row)
-            first, batch_rows = len(self._batches), self.hot.take_new()
+            first = len(self._batches)
+            batch_rows = self.hot.take_new()
             if slot is None:
                 self._add_batches(batch_rows)
             else:
                 self._batches.append(_Batch(batch_rows, *self.hot.last_of(batch_rows)))
             for batch in self._batches[first:]:
-                batch.is_stored, batch.slot = True, slot
+                batch.is_stored = True
+                batch.slot = slot
         used = set(slots.values())
-        self._batched_count, self.pack_count = len(rows), len(used)
+        self._batched_count = len(rows)
+        self.pack_count = len(used)
         self._free_slots = [slot for slot in range(max(used, default=0)) if slot not in used]
 
 

@@ -163,18 +163,25 @@ class StreamJoin(Operator):
         is_left = side == LEFT
         join, pulse = inlined(self._join)
         encode = self._serdes[side].encode
-        decode, decode_other = self._readers[side], self._readers[other]
-        shares_own, shares_others = self._is_only_read[side], self._is_only_read[other]
+        decode = self._readers[side]
+        decode_other = self._readers[other]
+        shares_own = self._is_only_read[side]
+        shares_others = self._is_only_read[other]
         decoded: dict[int, Any] = {}
         before_ms, after_ms = self._reach[side]
-        late_ms, other_wait_ms = self._late_ms, self._wait_ms[other]
+        late_ms = self._late_ms
+        other_wait_ms = self._wait_ms[other]
         may_be_alone = self._may_be_alone[side]
-        alone, queue = self._queues[side].sequences, self._queues[side].heap
+        alone = self._queues[side].sequences
+        queue = self._queues[side].heap
         other_alone = self._queues[other].sequences
         recall = self._queues[other].recall if self._queues[other].spilled.first else None
-        own, others = self._buffers[side].tuples, self._buffers[other]
-        own_rows, add_new = own.by_key, own.new.append
-        rows_of, cold_until_ms = others.tuples.by_key.get, others.cold_until_ms
+        own = self._buffers[side].tuples
+        others = self._buffers[other]
+        own_rows = own.by_key
+        add_new = own.new.append
+        rows_of = others.tuples.by_key.get
+        cold_until_ms = others.cold_until_ms
         sequence = self._sequence
         partners: Sequence[Buffered]
         for row in rows:
@@ -187,7 +194,8 @@ class StreamJoin(Operator):
             ):
                 self.late.append(row)
                 continue
-            from_ms, to_ms = timestamp_ms - before_ms, timestamp_ms + after_ms
+            from_ms = timestamp_ms - before_ms
+            to_ms = timestamp_ms + after_ms
             if from_ms <= cold_until_ms:
                 partners = others.between(key, from_ms, to_ms)
             elif (partners := rows_of(key, ())) and partners[0][0] < from_ms:
@@ -334,7 +342,8 @@ class StreamJoin(Operator):
 
     def flush(self) -> Flushed:
         """What changed in the buffer since the last flush; results were emitted before."""
-        flushed, packs = Flushed(), self.may_use_new_layout
+        flushed = Flushed()
+        packs = self.may_use_new_layout
         for buffer, kept_rows in zip(self._buffers, self._packed_rows(), strict=True):
             buffer.flush(flushed, packs=packs, kept_rows=kept_rows, step_rows=self.step_rows)
         return flushed
@@ -378,7 +387,8 @@ class StreamJoin(Operator):
     def _find_unmatched(self, stream_time_ms: int) -> None:
         """Fill the queues from the restored buffers."""
         for side, limit in enumerate(self._kept_rows()):
-            queue, from_ms = self._queues[side], stream_time_ms - self._wait_ms[side]
+            queue = self._queues[side]
+            from_ms = stream_time_ms - self._wait_ms[side]
             rows = self._buffers[side].rows() if self._may_be_alone[side] else ()
             for timestamp_ms, sequence, key, _ in rows:
                 if timestamp_ms >= from_ms and not self._has_partner(side, timestamp_ms, key):

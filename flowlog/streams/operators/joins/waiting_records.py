@@ -61,7 +61,8 @@ class WaitingRecords(TimeQueue[Waiting]):
 
     def _load(self, entry: Timed, value: bytes) -> Waiting:
         timestamp_ms, rest = entry
-        sequence, key = int.from_bytes(rest[:_SEQUENCE_BYTES]), rest[_SEQUENCE_BYTES:]
+        sequence = int.from_bytes(rest[:_SEQUENCE_BYTES])
+        key = rest[_SEQUENCE_BYTES:]
         encoded, message, timer = _decode(value)
         return timestamp_ms, sequence, key, encoded, message or timer
 

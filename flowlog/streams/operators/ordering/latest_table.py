@@ -24,7 +24,8 @@ class LatestTable(KeyedTable):
     ) -> None:
         """`deletes` has the time of each deleted key, so that no older record brings it back."""
         super().__init__(*arguments, **options)
-        self._deletes, self.rank = deletes, rank
+        self._deletes = deletes
+        self.rank = rank
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         self._read_ahead(rows)
@@ -38,9 +39,12 @@ class LatestTable(KeyedTable):
                 yield row
                 continue
             entry = self._young.get(key) or self._load(key)
-            held, held_ms, was_deleted = entry.value, entry.timestamp_ms, None
+            held = entry.value
+            held_ms = entry.timestamp_ms
+            was_deleted = None
             if held is UNSET:
-                held, (was_deleted, held_ms) = None, self._deletes.value_of(key)
+                held = None
+                was_deleted, held_ms = self._deletes.value_of(key)
                 held_ms = -1 if was_deleted is None else held_ms
             if timestamp_ms < held_ms or (timestamp_ms == held_ms and not self._wins(row, held)):
                 continue

@@ -24,7 +24,9 @@ class OrderWatch:
 
     def __init__(self, step: str, remedy: str, findings: dict[str, str]) -> None:
         """`findings`: by step, what the worker has said. All of its tasks share them."""
-        self._step, self._remedy, self._findings = step, remedy, findings
+        self._step = step
+        self._remedy = remedy
+        self._findings = findings
         self._latest_ms: dict[bytes | None, int] = {}
         self._left = FULLY_WATCHED
         self._share = 1
@@ -33,9 +35,11 @@ class OrderWatch:
         """Take a batch of so many rows; each begins with key, value, time and message."""
         if self._step in self._findings:
             return
-        latest, count = self._latest_ms, min(count, count // self._share + SAMPLED_SHARE)
+        latest = self._latest_ms
+        count = min(count, count // self._share + SAMPLED_SHARE)
         for row in islice(rows, count):
-            key, timestamp_ms = row[0], row[2]
+            key = row[0]
+            timestamp_ms = row[2]
             before_ms = latest.get(key)
             if row[1] is None or key is None:  # A delete may have stream time as its time.
                 continue
@@ -49,7 +53,8 @@ class OrderWatch:
                 return
         self._left -= count
         if self._left <= 0:
-            self._left, self._share = FULLY_WATCHED, SAMPLED_SHARE
+            self._left = FULLY_WATCHED
+            self._share = SAMPLED_SHARE
             latest.clear()
 
     def _report(self, behind_ms: int) -> None:

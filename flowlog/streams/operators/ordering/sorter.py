@@ -120,7 +120,10 @@ class Sorter(Operator):
     ) -> None:
         """Without a `rank`, records of equal times keep their order."""
         super().__init__()
-        self._store, self._serde, self._rank, self._grace_ms = store, serde, rank, grace_ms
+        self._store = store
+        self._serde = serde
+        self._rank = rank
+        self._grace_ms = grace_ms
         self._on_failure = on_failure
         self._open_ms = max(0, stream_time_ms - grace_ms)
         """Earlier records are due, or late if they come now."""
@@ -149,7 +152,9 @@ class Sorter(Operator):
             self._sequence = max(self._sequence, *map(_sequence_in, keys))
 
     def process(self, rows: Iterable[Record], side: int = LEFT) -> None:
-        keep, open_ms, grace_ms = self._fresh.append, self._open_ms, self._grace_ms
+        keep = self._fresh.append
+        open_ms = self._open_ms
+        grace_ms = self._grace_ms
         for row in rows:
             if row[0] is None:
                 self.dropped_count += 1
@@ -240,7 +245,9 @@ class Sorter(Operator):
         # Without a transaction, a commit may be cut off. A pack must not go before its rows are back.
         flushed.changes += [(row_key, None) for row_key in self._emitted]
         flushed.changelog += [(row_key, None, 0) for row_key in self._emitted]
-        self._fresh, self._emitted, self._opened = [], [], []
+        self._fresh = []
+        self._emitted = []
+        self._opened = []
         return flushed
 
     def _packed(self, rows: list[_Stored]) -> tuple[list[_Stored], list[_Stored]]:
@@ -249,7 +256,8 @@ class Sorter(Operator):
             return rows, []
         # No pack may lie before one that was opened, so rows that are due stay single.
         first = bisect_left(rows, pack_timestamp(self._open_ms), key=_key_of)
-        singles, packs = rows[:first], list[_Stored]()
+        singles = rows[:first]
+        packs = list[_Stored]()
         for start in range(first, len(rows), PACK_ROWS):
             pack_rows = rows[start : start + PACK_ROWS]
             may_pack = (
@@ -302,7 +310,8 @@ class Sorter(Operator):
         return self._next_group() < pack_timestamp(self._open_ms)
 
     def _read_due(self, limit: int) -> list[Record]:
-        open_ms, decode = self._open_ms, self._serde.decode
+        open_ms = self._open_ms
+        decode = self._serde.decode
         end = self._open_packs(pack_timestamp(open_ms), limit)
         rows = self._take_singles(end, limit)
         if self._first is not None:
@@ -313,8 +322,10 @@ class Sorter(Operator):
         records: list[Record] = []
         for row_key, stored in rows:
             timestamp_ms = _HEAD.unpack_from(row_key)[0]
-            held, key = _decode(stored), row_key[_HEAD.size : -_SEQUENCE_BYTES]
-            encoded, cause = held.value, held.message or held.timer
+            held = _decode(stored)
+            key = row_key[_HEAD.size : -_SEQUENCE_BYTES]
+            encoded = held.value
+            cause = held.message or held.timer
             if isinstance(encoded, bool):
                 encoded = None if held.message is None else held.message.value_bytes
             try:
@@ -332,11 +343,13 @@ class Sorter(Operator):
         """
         if self._first_pack is None or self._first_pack >= _PACKS + end:
             return end
-        packs, opened = self._rows_from(self._first_pack, None), self._opened
+        packs = self._rows_from(self._first_pack, None)
+        opened = self._opened
         self._first_pack = None
         for number, (row_key, stored) in enumerate(packs):
             if row_key >= _PACKS + end or (number and len(opened) >= limit):
-                self._first_pack, end = row_key, min(end, row_key[len(_PACKS) : -_SEQUENCE_BYTES])
+                end = min(end, row_key[len(_PACKS) : -_SEQUENCE_BYTES])
+                self._first_pack = row_key
                 break
             self._emitted.append(row_key)
             self._packed_bytes -= len(stored) - TIMESTAMP_BYTES
@@ -349,7 +362,8 @@ class Sorter(Operator):
         rows: list[_Stored] = []
         if self._first is None or self._first >= end:
             return rows
-        stored, self._first = self._rows_from(self._first, _PACKS), None
+        stored = self._rows_from(self._first, _PACKS)
+        self._first = None
         for row_key, value in stored:
             if row_key >= end or (
                 len(rows) >= limit and row_key[:-_SEQUENCE_BYTES] != rows[-1][0][:-_SEQUENCE_BYTES]

@@ -49,7 +49,8 @@ class FrameStep(Operator):
         self._on_failure = on_failure
 
     def process(self, rows: Iterable[Any], side: int = LEFT) -> Results:
-        rows, results = list(rows), list[Record]()
+        rows = list(rows)
+        results = list[Record]()
         for start in range(0, len(rows), FRAME_ROWS_MAX):
             self._process(rows[start : start + FRAME_ROWS_MAX], results)
         return results
@@ -57,7 +58,8 @@ class FrameStep(Operator):
     def _process(self, rows: Sequence[Record], results: list[Record]) -> int:
         """Call the function for these rows, or else for their halves; return how many failed."""
         try:
-            frame, latest_ms = self.inputs.of_rows(rows), _latest_ms(rows)
+            frame = self.inputs.of_rows(rows)
+            latest_ms = _latest_ms(rows)
             # Encoded rows would overtake the results that wait to be encoded.
             results += self.call(frame, latest_ms, int(rows[0][4]), may_write=not results)
             return 0

@@ -62,7 +62,10 @@ class ParkedRecords:
         may_park: Callable[[], bool],
     ) -> None:
         """`writes`: the schedule's. `serde`: of the step's input; None if its type is not known."""
-        self._store, self._writes, self._serde, self._may_park = store, writes, serde, may_park
+        self._store = store
+        self._writes = writes
+        self._serde = serde
+        self._may_park = may_park
         self._records: Sequence[Record] = ()
         """The parked records that are in the store."""
 
@@ -110,7 +113,8 @@ class ParkedRecords:
         key, value, timestamp_ms, cause, stream_time_ms, headers = record
         if self._serde is None or hasattr(cause, "letter"):  # A replay needs its dead letter.
             raise TypeError("the record could not be read again")
-        has_message, era = source_message(cause) is not None, getattr(cause, "era", 0)
+        has_message = source_message(cause) is not None
+        era = getattr(cause, "era", 0)
         message = ParkedMessage.of(cause, era) if has_message else None
         encoded = None if value is None else self._serde.encode(whole_value(value))
         timer = None if message else cause

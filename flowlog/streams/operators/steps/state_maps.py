@@ -101,7 +101,8 @@ class StateMaps(Operator):
         """Encode what the call changed. Raises whatever the serde does."""
         changes: Changes = []
         for key, value in self._live.items():
-            before, after = self._encoded(key), None
+            before = self._encoded(key)
+            after = None
             if value is not UNSET:
                 after = self._serde.encode(value)
             if after != before:
@@ -156,11 +157,14 @@ class StateMaps(Operator):
 
     def _stored_keys(self, begin: bytes, end: bytes | None) -> Iterator[bytes]:
         """Read in pages, so that a scan that the function abandons keeps no iterator open."""
-        prefix, count = self._prefix, _FIRST_PAGE
-        start, stop = prefix + begin, prefix_end(prefix) if end is None else prefix + end
+        prefix = self._prefix
+        count = _FIRST_PAGE
+        start = prefix + begin
+        stop = prefix_end(prefix) if end is None else prefix + end
         while True:
             page = [key for key, _ in islice(self._store.scan(start, stop), count)]
             yield from (key[len(prefix) :] for key in page)
             if len(page) < count:
                 return
-            start, count = page[-1] + b"\0", 2 * count
+            start = page[-1] + b"\0"
+            count = 2 * count

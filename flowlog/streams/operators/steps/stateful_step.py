@@ -121,7 +121,8 @@ class StatefulStep(KeyedStates):
         try:
             return self.take_due(self.step_rows)
         except BaseException:  # A test may go on behind the record that has failed.
-            self.due, self._among_timers = None, deque()
+            self.due = None
+            self._among_timers = deque()
             raise
 
     def take_due(self, limit: int) -> list[Record]:
@@ -163,8 +164,11 @@ class StatefulStep(KeyedStates):
         A record whose function raises gives none and changes no state.
         """
         results: list[Record] = []
-        entries, state, call = self._young, self._state, self._call
-        guard, bind = self._guard, self._fold.bind
+        entries = self._young
+        state = self._state
+        call = self._call
+        guard = self._guard
+        bind = self._fold.bind
         for key, value, timestamp_ms, message, stream_time_ms, headers in records:
             if key is None:
                 self.dropped_count += 1

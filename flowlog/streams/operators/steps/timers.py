@@ -111,7 +111,9 @@ class StreamTimers(TimerClock):
         pop_due = self.schedule.pop_due
         while records:
             record = records[0]
-            key, timestamp_ms, now_ms = record[0], record[2], min(record[4], stream_time_ms)
+            key = record[0]
+            timestamp_ms = record[2]
+            now_ms = min(record[4], stream_time_ms)
             yield from self._fire(pop_due, now_ms)
             self._now_ms = max(self._now_ms, now_ms)
             if timestamp_ms > now_ms and key is not None:

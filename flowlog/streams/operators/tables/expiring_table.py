@@ -65,7 +65,8 @@ class Aging:
 
     def take_old(self, now_ms: int, limit: int) -> Iterator[bytes]:
         """At most `limit` stored keys that have expired, or have changed again; the oldest first."""
-        before_ms, heap = now_ms - self._ttl_ms, self._heap
+        before_ms = now_ms - self._ttl_ms
+        heap = self._heap
         if before_ms > self._noted_ms and not self._is_busy:
             self._noted_ms = before_ms + self._ttl_ms // SWEEPS_PER_TTL
             self._next_key = b""
@@ -79,7 +80,8 @@ class Aging:
         self.has_work_left = self._is_busy or before_ms > self._noted_ms
 
     def _scan_on(self, begin: bytes, limit: int) -> None:
-        count, key = 0, b""
+        count = 0
+        key = b""
         for key, stored in islice(self._store.scan(begin, None), limit):
             count += 1
             if (timestamp_ms := unpack_value(stored)[0]) < self._noted_ms:

@@ -82,7 +82,8 @@ class KeyedStates(Table):
 
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
         self._read_ahead(groups)
-        cached, load = self._young.get, self._load
+        cached = self._young.get
+        load = self._load
         entries = [cached(group[0]) or load(group[0]) for group in groups]
         return fold_groups(groups, entries, update, self._fold.init, self._dirty)
 
@@ -90,7 +91,8 @@ class KeyedStates(Table):
         """Give a key a state, unless it has one. Its time is before that of any record."""
         entry = self._young.get(key) or self._load(key)
         if entry.value is UNSET:
-            entry.value, entry.timestamp_ms = self._fold.init(), max(entry.timestamp_ms, 0)
+            entry.value = self._fold.init()
+            entry.timestamp_ms = max(entry.timestamp_ms, 0)
             entry.encoded = None
             if not entry.is_dirty:
                 entry.is_dirty = True
@@ -99,7 +101,8 @@ class KeyedStates(Table):
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
         for key in row_keys:
             entry = self._young.get(key) or self._load(key)
-            entry.value, entry.is_dirty = UNSET, True
+            entry.value = UNSET
+            entry.is_dirty = True
             self._dirty.append(entry)
         return True
 
@@ -109,12 +112,17 @@ class KeyedStates(Table):
     def flush(self) -> Flushed:
         """Encode what changed since the last flush."""
         flushed = Flushed()
-        changes, changelog, updates = flushed.changes, flushed.changelog, flushed.updates
-        encode, result = self._serde.encode, self._fold.result
+        changes = flushed.changes
+        changelog = flushed.changelog
+        updates = flushed.updates
+        encode = self._serde.encode
+        result = self._fold.result
         key_field = "" if result is None else result.key_field
         for entry in self._dirty:
             entry.is_dirty = False
-            key, value, timestamp_ms = entry.key, entry.value, entry.timestamp_ms
+            key = entry.key
+            value = entry.value
+            timestamp_ms = entry.timestamp_ms
             if value is UNSET:
                 changes.append((key, None))
                 changelog.append((key, None, timestamp_ms))
@@ -140,9 +148,11 @@ class KeyedStates(Table):
         """Called once the flushed changes are stored: evict the least recently used."""
         if len(self._young) > self.cache_entries // 2:
             self._is_complete = self._is_complete and not self._old
-            self._old, self._young = self._young, {}
+            self._old = self._young
+            self._young = {}
         if self.cached_count() > self.cache_entries and self._old and not self._dirty:
-            self._is_complete, self._old = False, {}
+            self._is_complete = False
+            self._old = {}
 
     def cached_count(self) -> int:
         return len(self._young) + len(self._old)
@@ -192,9 +202,12 @@ class KeyedTable(KeyedStates):
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; one whose function raises goes to `on_failure` and changes nothing."""
         self._read_ahead(rows)
-        entries, dirty, init = self._young, self._dirty, self._fold.init
+        entries = self._young
+        dirty = self._dirty
+        init = self._fold.init
         fold, pulse = inlined(self._fold.function)
-        guard, bind = self._guard, self._fold.bind
+        guard = self._guard
+        bind = self._fold.bind
         if guard is not None:
             rows = guard.folding_ahead(self._fold, rows, self._entries_for)
         for row in rows:
@@ -233,7 +246,8 @@ class CountTable(KeyedStates):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         self._read_ahead(rows)
-        entries, dirty = self._young, self._dirty
+        entries = self._young
+        dirty = self._dirty
         for key, _, timestamp_ms, _, _ in rows:
             if key is None:
                 self.dropped_count += 1

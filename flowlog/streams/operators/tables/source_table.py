@@ -58,7 +58,8 @@ class SourceTable(Table):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Update] | None:
         """Remember the last value of each key; a null value deletes."""
-        latest, decoded = self._latest, self._decoded
+        latest = self._latest
+        decoded = self._decoded
         for key, value, timestamp_ms, _, _ in rows:
             if key is None:
                 self.dropped_count += 1
@@ -173,7 +174,8 @@ class EachRowTable(SourceTable):
         return updates
 
     def _updates(self) -> list[Update]:
-        updates, self._erased = self._erased, []
+        updates = self._erased
+        self._erased = []
         return updates
 
     def _update(self, key: bytes, value: bytes | None, timestamp_ms: int) -> Update:

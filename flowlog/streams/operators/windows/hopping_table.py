@@ -32,10 +32,13 @@ class HoppingTable(WindowTable):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
-        fold, init, bind = self._fold.function, self._fold.init, self._fold.bind
+        fold = self._fold.function
+        init = self._fold.init
+        bind = self._fold.bind
         part_ms = self._part_ms
         entries: dict[bytes, Entry] | None = None
-        start_ms, closes_ms = -1, -1
+        start_ms = -1
+        closes_ms = -1
         for row in rows:
             key, value, timestamp_ms, message, stream_time_ms = row
             if key is None:
@@ -103,7 +106,9 @@ class HoppingTable(WindowTable):
                 self._merge_into(start_ms, parts)
 
     def _merge_into(self, start_ms: int, parts: Sequence[Entry]) -> None:
-        merge, init, dirty = self._fold.merge, self._fold.init, self._dirty
+        merge = self._fold.merge
+        init = self._fold.init
+        dirty = self._dirty
         assert merge is not None, self._fold.name
         entries = self._with_keys(start_ms, [part.key for part in parts])
         for part in parts:

@@ -39,7 +39,8 @@ class Gathered:
         """The windows that start here are dirty."""
         self.before: dict[Span, tuple[Any, int]] = {}
         """For the windows that are merged, their state and timestamp without these records."""
-        self._init, self._merge = fold.init, fold.merge
+        self._init = fold.init
+        self._merge = fold.merge
         self._suffixes: list[Any] = []
         self._middle = self._end = 0
         self._rest: Any = None
@@ -56,12 +57,18 @@ class Gathered:
         The records before `_middle` have one state for each suffix, and those up to `_end` have one together.
         No record may be added before the end of a window that was merged.
         """
-        init, merge, times = self._init, self._merge, self.times
-        first, end = bisect_left(times, span.start_ms), bisect_right(times, span.end_ms)
+        init = self._init
+        merge = self._merge
+        times = self.times
+        first = bisect_left(times, span.start_ms)
+        end = bisect_right(times, span.end_ms)
         if first == end:
             return
         if not self._middle - len(self._suffixes) <= first < self._middle or end < self._end:
-            self._suffixes, self._middle, self._end, self._rest = [], end, end, init()
+            self._rest = init()
+            self._suffixes = []
+            self._middle = end
+            self._end = end
             later = init()
             for timestamp_ms in reversed(times[first:end]):
                 later = merge(merge(init(), self.states[timestamp_ms]), later)
@@ -85,7 +92,9 @@ class MergingSlidingTable(SlidingTable):
         self._gathered: dict[bytes, Gathered] = {}
 
     def _add(self, key: bytes, row: Row, open_from_ms: int) -> None:
-        spans, gathered, timestamp_ms = self._spans.get(key, []), self._gathered.get(key), row[2]
+        spans = self._spans.get(key, [])
+        gathered = self._gathered.get(key)
+        timestamp_ms = row[2]
         if timestamp_ms < max(open_from_ms, self._size_ms) or not (
             gathered or self._has_many(spans, timestamp_ms)
         ):
@@ -116,7 +125,8 @@ class MergingSlidingTable(SlidingTable):
 
     def _starts_made(self, timestamp_ms: int, times: list[int]) -> list[int]:
         """Like `_wanted`, for a record that misses no window."""
-        starts, before = [timestamp_ms - self._size_ms], bisect_left(times, timestamp_ms)
+        starts = [timestamp_ms - self._size_ms]
+        before = bisect_left(times, timestamp_ms)
         if before and times[before - 1] + 1 + self._size_ms >= timestamp_ms:
             starts.append(times[before - 1] + 1)
         after = bisect_right(times, timestamp_ms, before)
@@ -129,7 +139,8 @@ class MergingSlidingTable(SlidingTable):
         spans = self._spans.get(key, [])
         index = bisect_left(spans, start_ms, key=_START)
         if index < len(spans) and (span := spans[index]).start_ms == start_ms:
-            was_hidden, span.is_hidden = span.is_hidden, False
+            was_hidden = span.is_hidden
+            span.is_hidden = False
             return span if was_hidden else None
         span = Span(key, start_ms, start_ms + self._size_ms)
         if index:
@@ -145,12 +156,15 @@ class MergingSlidingTable(SlidingTable):
         self, spans: list[Span], timestamp_ms: int, gathered: Gathered
     ) -> list[Span]:
         """The windows of a record, except those that the last records were in."""
-        begin, end, known = timestamp_ms - self._size_ms, timestamp_ms + 1, gathered.changed_starts
+        begin = timestamp_ms - self._size_ms
+        end = timestamp_ms + 1
+        known = gathered.changed_starts
         if known and begin <= known.stop and known.start <= end:
             new = (begin, known.start), (known.stop, end)
             gathered.changed_starts = range(min(begin, known.start), max(end, known.stop))
         else:
-            new, gathered.changed_starts = ((begin, end), (0, 0)), range(begin, end)
+            new = ((begin, end), (0, 0))
+            gathered.changed_starts = range(begin, end)
         return [
             span
             for low, high in new

@@ -82,11 +82,9 @@ class PaneTable(HoppingTable):
 
     def _open_windows(self, part_start_ms: int) -> None:
         """Note the windows of a part. Those that it shares with the last parts cost nothing."""
-        starts, known, step_ms = (
-            self._starts_over(part_start_ms),
-            self._opened,
-            self._window.every_ms,
-        )
+        starts = self._starts_over(part_start_ms)
+        known = self._opened
+        step_ms = self._window.every_ms
         new: Sequence[int] = starts
         if known and starts.start <= known[-1] + step_ms and known.start <= starts[-1] + step_ms:
             new = [
@@ -94,7 +92,8 @@ class PaneTable(HoppingTable):
                 *range(known[-1] + step_ms, starts.stop, step_ms),
             ]
             starts = range(min(starts.start, known.start), max(starts.stop, known.stop), step_ms)
-        self._opened, from_ms = starts, start_of(self._cursor or b"")
+        from_ms = start_of(self._cursor or b"")
+        self._opened = starts
         for start_ms in new:
             if start_ms >= from_ms:
                 self._open.add(start_ms)
@@ -111,7 +110,8 @@ class PaneTable(HoppingTable):
     def _merge_into_pane(self, prefix: bytes, parts: Sequence[Entry]) -> None:
         if prefix not in self._cached and prefix not in self._stored:
             heappush(self._by_start, (prefix[-START_BYTES:], prefix))
-        entries, changed = self._cached.setdefault(prefix, {}), self._changed.setdefault(prefix, {})
+        entries = self._cached.setdefault(prefix, {})
+        changed = self._changed.setdefault(prefix, {})
         self._cached_count -= len(entries)
         if prefix in self._partial and (
             keys := [part.key for part in parts if part.key not in entries]
@@ -120,7 +120,8 @@ class PaneTable(HoppingTable):
             for key, stored in zip(keys, stored_values, strict=True):
                 if stored is not None:
                     entries[key] = self._panes.entry_of(prefix, key, stored)
-        init, merge = self._panes.init, self._panes.merge
+        init = self._panes.init
+        merge = self._panes.merge
         for part in parts:
             if (entry := entries.get(part.key)) is None:
                 entry = entries[part.key] = Entry(part.key, init())
@@ -134,7 +135,8 @@ class PaneTable(HoppingTable):
 
     def _pages_of(self, start_ms: int) -> Iterator[list[Update]]:
         """Merge the window page by page, and move the cursor."""
-        start, after = pack_start(start_ms), pack_start(start_ms + 1)
+        start = pack_start(start_ms)
+        after = pack_start(start_ms + 1)
         if self._cursor is None or self._cursor >= after:
             yield from super()._pages_of(start_ms)
             return

@@ -44,7 +44,8 @@ class SessionTable(SpanTable):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
-        gap_ms, wait_ms = self._gap_ms, self._wait_ms
+        gap_ms = self._gap_ms
+        wait_ms = self._wait_ms
         guard = self._guard
         is_plain = not self._notes_changes and (guard is not None or self._fold.bind is None)
         rows = self._with_near_windows(rows)
@@ -52,14 +53,16 @@ class SessionTable(SpanTable):
             rows = guard.folding_ahead(self._fold, rows, self._session_finder())
         spans_of = (self._spans if is_plain else {}).get
         fold, pulse = inlined(self._fold.function)
-        clock_ms, open_from_ms = 0, -wait_ms
+        clock_ms = 0
+        open_from_ms = -wait_ms
         for row in rows:
             key, value, timestamp_ms, _, stream_time_ms = row
             if key is None:
                 self.dropped_count += 1
                 continue
             if stream_time_ms is not clock_ms:
-                clock_ms, open_from_ms = stream_time_ms, stream_time_ms - wait_ms
+                clock_ms = stream_time_ms
+                open_from_ms = stream_time_ms - wait_ms
             # Most records continue the last session. None before it is near: it would have been
             # merged with it.
             if not (spans := spans_of(key)):

@@ -214,7 +214,8 @@ class SpanTable(WindowedFold):
 
     def _close(self, before_ms: int) -> Iterator[Span]:
         """Close and yield the open windows that end before `before_ms`, by end and then by key."""
-        heap, spilled = self._open, self._spilled.by_end
+        heap = self._open
+        spilled = self._spilled.by_end
         while True:
             end_ms = heap[0][0] if heap else before_ms
             if spilled.first and spilled.first[0] <= min(end_ms, before_ms - 1):
@@ -269,7 +270,8 @@ class SpanTable(WindowedFold):
 
     def flush(self) -> Flushed:
         """Encode what changed since the last flush; updates are for `emit="update"` only."""
-        flushed, self.flushed_count = Flushed(), len(self._dirty)
+        flushed = Flushed()
+        self.flushed_count = len(self._dirty)
         # Deletions first: another window may now have the same start and end.
         spans = [entry for entry in self._dirty if isinstance(entry, Span)]
         for span in sorted(spans, key=lambda span: not span.is_gone):
@@ -379,7 +381,8 @@ class SpanTable(WindowedFold):
             emitted_before = pack_emitted_keys(span.emitted_before)
             if key in notes:  # one was deleted by its fold, and another came in its place
                 other_ms, other = notes[key]
-                since_ms, emitted_before = min(other_ms, since_ms), other + emitted_before
+                since_ms = min(other_ms, since_ms)
+                emitted_before = other + emitted_before
             notes[key] = since_ms, emitted_before
         return notes
 
@@ -389,13 +392,15 @@ class SpanTable(WindowedFold):
         self.is_expiring = False
         if before_ms < self._expired_before_ms + self._retention_ms // 8 or self.due is not None:
             return
-        begin, end = pack_start(self._expired_before_ms), pack_start(before_ms)
+        begin = pack_start(self._expired_before_ms)
+        end = pack_start(before_ms)
         self._expire_rows(before_ms, (begin, end), (flagged(begin, HIDDEN), flagged(end, HIDDEN)))
 
     def _restore(self, open_from_ms: int) -> None:
         """List the windows of the store that are open or needed."""
         begin = pack_start(max(0, open_from_ms - self.needed_ms))
-        unlisted, limit = dict(self._noted), self.cache_entries + len(self._noted)
+        unlisted = dict(self._noted)
+        limit = self.cache_entries + len(self._noted)
         for first, end in ((begin, WINDOWS_END), (flagged(begin, HIDDEN), HIDDEN_END)):
             for stored_key, stored in self._store.scan(first, end):
                 span = self._stored_span(stored_key, unpack_value(stored)[0])
@@ -420,7 +425,8 @@ class SpanTable(WindowedFold):
         """A window whose latest change is stored and emitted."""
         start_ms, end_ms, key = split_span_store_key(unflagged(stored_key))
         span = Span(key, start_ms, end_ms, IN_STORE)
-        span.timestamp_ms, span.stored = timestamp_ms, (stored_key,)
+        span.timestamp_ms = timestamp_ms
+        span.stored = (stored_key,)
         span.is_hidden = stored_key >= WINDOWS_END
         if not span.is_hidden and self._emit.when in (When.COMMIT, When.TIME):
             span.emitted_before = (self._readers_key(span),)

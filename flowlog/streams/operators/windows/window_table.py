@@ -120,10 +120,13 @@ class WindowTable(WindowedFold):
         if is_hopping:
             self._process_hops(rows)
             return
-        dirty, init = self._dirty, self._fold.init
+        dirty = self._dirty
+        init = self._fold.init
         fold, pulse = inlined(self._fold.function)
-        guard, bind = self._guard, self._fold.bind
-        size_ms, wait_ms = self._window.size_ms, self._window.wait_ms
+        guard = self._guard
+        bind = self._fold.bind
+        size_ms = self._window.size_ms
+        wait_ms = self._window.wait_ms
         entries: dict[bytes, Entry] = {}
         entries_start_ms: int | None = None
         for row in rows:
@@ -202,7 +205,9 @@ class WindowTable(WindowedFold):
 
         The grid is cut into parts: rows of one part and key go into the same windows.
         """
-        dirty, init, bind = self._dirty, self._fold.init, self._fold.bind
+        dirty = self._dirty
+        init = self._fold.init
+        bind = self._fold.bind
         fold, pulse = inlined(self._fold.function)
         part_ms = gcd(self._window.size_ms, self._window.every_ms)
         parts: dict[int, dict[bytes, list[Entry]]] = {}
@@ -217,7 +222,8 @@ class WindowTable(WindowedFold):
             if timestamp_ms - timestamp_ms % part_ms != part_start_ms:
                 part_start_ms = timestamp_ms - timestamp_ms % part_ms
                 closes_ms = self._window.first_start_of(part_start_ms) + self._window.wait_ms
-                part, windows = parts.setdefault(part_start_ms, {}), []
+                part = parts.setdefault(part_start_ms, {})
+                windows = []
             if closes_ms <= stream_time_ms or part_start_ms < 0:  # late for some of its windows
                 self._add(key, row)
                 continue
@@ -357,19 +363,25 @@ class WindowTable(WindowedFold):
 
     def flush(self) -> Flushed:
         """Encode what changed since the last flush; updates are for `emit="update"` only."""
-        flushed, self.flushed_count = Flushed(), len(self._dirty)
+        flushed = Flushed()
+        self.flushed_count = len(self._dirty)
         encode = self._serde.encode
         updates = flushed.updates if self._emit.when is When.COMMIT else None
         result = self._fold.result
-        affixed_ms, prefix, suffix = None, b"", b""
+        affixed_ms = None
+        prefix = b""
+        suffix = b""
         for entry in self._dirty:
             entry.is_dirty = False
-            key, start_ms, timestamp_ms = entry.key, entry.start_ms, entry.timestamp_ms
+            key = entry.key
+            start_ms = entry.start_ms
+            timestamp_ms = entry.timestamp_ms
             encoded = None if entry.value is UNSET else entry.encoded or encode(entry.value)
             stored = None if encoded is None else pack_timestamp(timestamp_ms) + encoded
             if start_ms != affixed_ms:
                 affixed_ms = start_ms
-                prefix, suffix = pack_start(start_ms), changelog_key(b"", start_ms)
+                prefix = pack_start(start_ms)
+                suffix = changelog_key(b"", start_ms)
             flushed.changes.append((prefix + key, stored))
             flushed.changelog.append((key + suffix, encoded, timestamp_ms))
             if updates is None:
@@ -468,9 +480,12 @@ class WindowTable(WindowedFold):
 
     def _pages_of(self, start_ms: int) -> Iterator[list[Update]]:
         """A closed window's final values by key. Commits may come between two pages."""
-        cached, start = self._windows.get(start_ms, {}), pack_start(start_ms)
-        keys, index = sorted(cached), 0
-        begin, end = start, pack_start(start_ms + 1)
+        cached = self._windows.get(start_ms, {})
+        start = pack_start(start_ms)
+        keys = sorted(cached)
+        index = 0
+        begin = start
+        end = pack_start(start_ms + 1)
         has_stored = start_ms not in self._complete
         while has_stored or index < len(keys):
             rows = list(islice(self._store.scan(begin, end), self.step_rows)) if has_stored else []
@@ -479,7 +494,8 @@ class WindowTable(WindowedFold):
                 until = bisect_left(keys, begin[START_BYTES:], index)
             else:
                 until = len(keys) if rows else index + self.step_rows
-            page, index = [cached[key] for key in keys[index:until]], until
+            page = [cached[key] for key in keys[index:until]]
+            index = until
             if rows:
                 for stored_key, stored in rows:
                     if (key := stored_key[START_BYTES:]) not in cached:

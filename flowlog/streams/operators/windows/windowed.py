@@ -92,7 +92,8 @@ class WindowedFold(Operator):
 
     def _update(self, key: bytes, entry: Entry) -> Update:
         """The update for a window's current value."""
-        state, timestamp_ms = entry.value, entry.timestamp_ms
+        state = entry.value
+        timestamp_ms = entry.timestamp_ms
         if state is UNSET:
             return key, Tombstone, timestamp_ms, None, None
         result = self._fold.result
@@ -110,7 +111,8 @@ class WindowedFold(Operator):
 
     def take_changes(self) -> list[Update]:
         """The changes for `fl.changes()` since the last call."""
-        changes, self._changes = self._changes, []
+        changes = self._changes
+        self._changes = []
         return changes
 
     def _final(self, key: bytes, state: Any, timestamp_ms: int) -> Update:
@@ -149,8 +151,10 @@ class WindowedFold(Operator):
 
     def _expire_rows(self, before_ms: int, *ranges: tuple[bytes, bytes]) -> None:
         """Have the next commit delete the keys in these ranges, or so many that it keeps up with new rows."""
-        limit, cursors = self.step_rows + self.flushed_count, self._expiry_cursors
-        has_begun, has_more = bool(cursors), False
+        limit = self.step_rows + self.flushed_count
+        cursors = self._expiry_cursors
+        has_begun = bool(cursors)
+        has_more = False
         for begin, end in ranges:
             rows = islice(self._store.scan(cursors.get(begin, begin), end), limit)
             if keys := [key for key, _ in rows]:

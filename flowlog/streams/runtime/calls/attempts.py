@@ -92,7 +92,8 @@ class Attempts:
         failed_count = pause_count = 0
         spare: list[Sequence[Any]] = [item.values for item in items]
         while True:
-            values, spare = spare, list(map(copies_of, spare)) if self._may_pause else spare
+            values = spare
+            spare = list(map(copies_of, spare)) if self._may_pause else spare
             if self._keeps_originals:
                 values, spare = spare, values
             try:
@@ -177,7 +178,8 @@ class Attempts:
 
     async def _attempt(self, items: Sequence[Item], values: Sequence[Sequence[Any]]) -> Any:
         """`values`: the function's arguments for each item."""
-        is_batch, function = self._options.batch is not None, self._node.function
+        is_batch = self._options.batch is not None
+        function = self._node.function
         has_contexts = is_batch or function.takes_context
         contexts = list(map(self._new_context, items)) if has_contexts else []
         arguments = (

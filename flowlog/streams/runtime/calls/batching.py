@@ -52,7 +52,8 @@ class Batcher:
 
     def flush(self) -> None:
         """Start the waiting records."""
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         self._start([member for member in waiting if not member.is_cancelled])
 
     def _start(self, members: list[Call]) -> None:

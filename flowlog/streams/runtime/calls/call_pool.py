@@ -114,7 +114,8 @@ class Call:
 
     def end(self) -> None:
         """Let the task thread see the result."""
-        members, self.members = self.members, ()
+        members = self.members
+        self.members = ()
         is_shared = self.result is None or isinstance(self.result, BaseException)
         for index, member in enumerate(members):
             member.result = self.result if is_shared else self.result[index]
@@ -260,7 +261,8 @@ class CallPool:
     def start(self, calls: Sequence[Call]) -> None:
         """Hand in calls, in the order of their records."""
         if calls:
-            self.changed_s, self._context = self._clock.monotonic_s(), copy_context()
+            self.changed_s = self._clock.monotonic_s()
+            self._context = copy_context()
             self._started_loop().call_soon_threadsafe(self._add, calls)
 
     def cancel(self, calls: Sequence[Call]) -> None:
@@ -298,7 +300,8 @@ class CallPool:
     def check(self) -> None:
         """Called before the task thread looks at calls. Raises what would have ended the loop."""
         if self._exit is not None:
-            error, self._exit = self._exit, None
+            error = self._exit
+            self._exit = None
             raise error
 
     def has_free_place(self, step: CallingNode) -> bool:
@@ -315,7 +318,8 @@ class CallPool:
 
         The calls that sit out a pause are left out.
         """
-        running, now_s = self._running.copy(), self.now_s()
+        running = self._running.copy()
+        now_s = self.now_s()
         durations_s = {}
         for call, worker in running.items():
             resumed_s = self._resumed_s.get(worker, -inf)

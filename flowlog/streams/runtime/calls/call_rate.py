@@ -38,7 +38,8 @@ class RateLimit:
     async def wait(self) -> None:
         """Return when the next attempt may start."""
         async with self._queue:
-            now_s, due_s = self._now_s(), self._last_s + 1 / self._rate_per_s()
+            now_s = self._now_s()
+            due_s = self._last_s + 1 / self._rate_per_s()
             if due_s > now_s:
                 await self._sleep(due_s - now_s)
                 now_s = self._now_s()

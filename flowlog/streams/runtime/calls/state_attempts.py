@@ -55,10 +55,12 @@ class StateAttempts(Attempts):
 
     async def _attempt(self, items: Sequence[Any], values: Sequence[Sequence[Any]]) -> StateChange:
         item: StateItem = items[0]
-        function, arguments = self._node.function, list(values[0])
+        function = self._node.function
+        arguments = list(values[0])
         if item.timer is not None:
             check_timer(self._clocks, item.timer.name)
-            function, arguments = self._handlers[item.timer.name], []
+            function = self._handlers[item.timer.name]
+            arguments = []
         state = State[Any](None if item.state is None else self._serde.decode(item.state))
         context = self._new_context(item)
         timers = TimerChanges(self._clocks, item.timer)

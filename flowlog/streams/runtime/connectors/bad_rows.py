@@ -43,7 +43,8 @@ def set_aside(
         ConnectorError: the topic refuses even the smallest letter.
     """
     reason = reason_of(bad.error)
-    text, policy = f"{connector.app}/{connector.name} at {bad.place}: {reason}", connector.on_error
+    text = f"{connector.app}/{connector.name} at {bad.place}: {reason}"
+    policy = connector.on_error
     if policy == STOP:
         if isinstance(bad.error, ConnectorError):  # It has its own hint.
             raise bad.error

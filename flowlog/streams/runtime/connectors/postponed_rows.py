@@ -55,8 +55,10 @@ class PostponedRows:
     def __init__(
         self, sink: DeclaredSink, turn: Turn, topic_id: str, decoder: SinkRowDecoder
     ) -> None:
-        self._sink, self._topic_id = sink, topic_id
-        self._admin, self._now_s = turn.admin, turn.clock.monotonic_s
+        self._sink = sink
+        self._topic_id = topic_id
+        self._admin = turn.admin
+        self._now_s = turn.clock.monotonic_s
         self._partitions = set(turn.seat.partitions if turn.seat else ())
         self._decoder = decoder
         self._waiting_partitions: set[int] = set()
@@ -110,9 +112,11 @@ class PostponedRows:
             for record in sorted(self._suspects):
                 give_up(_message_of(record), BadRowError(reasons[record]))
             writer.discard_postponed(self._suspects)
-            left, self._suspects = left - self._suspects, set()
+            left = left - self._suspects
+            self._suspects = set()
         if not self._suspects:
-            self._suspects, self._wait = left, self._wait_for_changes()
+            self._wait = self._wait_for_changes()
+            self._suspects = left
         self._waiting_partitions = {_message_of(record).partition() for record in left}
         if left:
             now_s = self._now_s()
@@ -160,7 +164,8 @@ class PostponedRows:
             return any(True for _ in messages)
 
     def _app_offsets(self) -> dict[Partition, int]:
-        admin, app = self._admin, self._sink.app
+        admin = self._admin
+        app = self._sink.app
         commits = admin.commits(application_id(app, VersionLog(admin, app).refresh().live))
         return {Partition(commit.topic, commit.partition): commit.offset for commit in commits}
 

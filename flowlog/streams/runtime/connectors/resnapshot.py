@@ -60,8 +60,11 @@ class Resnapshot:
         commit: Callable[[Mapping[str, Any]], None],
     ) -> None:
         """`commit` commits the open transaction of `output` with these changed positions."""
-        self._source, self._turn, self._events = source, turn, events
-        self._output, self._commit = output, commit
+        self._source = source
+        self._turn = turn
+        self._events = events
+        self._output = output
+        self._commit = commit
         self._progress = SnapshotProgress()
         self._spared: set[str] = set()
         self._unwritten_event: SnapshotWritten | None = None
@@ -77,8 +80,10 @@ class Resnapshot:
 
     def start(self, stored: Mapping[str, Any]) -> dict[str, Any]:
         """Begin a resync if one is due. Return the positions that the source starts from."""
-        admin, self._progress = self._turn.admin, progress_in(stored)
-        has_lost_positions, topic = False, self._source.name
+        admin = self._turn.admin
+        self._progress = progress_in(stored)
+        has_lost_positions = False
+        topic = self._source.name
         if self._source.info.has_snapshot:
             topic_id = ids_of(admin, [topic])[topic]
             if self._events.find(SnapshotWritten, topic, topic_id):
@@ -165,7 +170,8 @@ class Resnapshot:
 
         A topic that has grown may have a key in two partitions. A row in either one keeps it.
         """
-        admin, starts = self._turn.admin, self._progress.starts or {}
+        admin = self._turn.admin
+        starts = self._progress.starts or {}
         keys.executescript(
             "PRAGMA journal_mode = OFF;"
             "CREATE TABLE last (key, part, time_ms, has_row, is_new, PRIMARY KEY (key, part)) WITHOUT ROWID;"
@@ -180,7 +186,8 @@ class Resnapshot:
         expired = sum(
             max(0, offsets.start - starts.get(part.number, 0)) for part, offsets in held.items()
         )
-        unseen, mark = self._progress.count - expired, (MARK_HEADER, self._progress.mark.encode())
+        unseen = self._progress.count - expired
+        mark = (MARK_HEADER, self._progress.mark.encode())
         with closing(BoundedReader(admin, ranges, on_deleted=skip_deleted)) as reader:
             while reader.left and not self._turn.is_over:
                 for (_, part), messages in reader.poll().batches.items():

@@ -92,9 +92,11 @@ class Connectors:
         """
         if transport is not self._transport:
             self.close()
-            self._transport, self._stop = transport, threading.Event()
+            self._stop = threading.Event()
+            self._transport = transport
             for loop in self._loops:
-                name, loop.failure = loop.status.name, None
+                name = loop.status.name
+                loop.failure = None
                 work = loop.run(transport, member_client_id(app, address), self._stop)
                 self._running[name] = transport.start(f"flowlog-{name}", work)
         now_s = transport.clock.monotonic_s()
@@ -118,6 +120,7 @@ class Connectors:
         """Before `follow`: name the sources as in `Snapshots.awaited` and `Snapshots.held`."""
         for loop in self._loops:
             if loop.status.kind == "source":
+                # At once: the connector's thread reads them.
                 loop.is_awaited, loop.is_held = (
                     loop.status.name in awaited,
                     loop.status.name in held,
@@ -194,7 +197,8 @@ class Connectors:
         """
         self._stop.set()
         if self._transport is not None:
-            now_s, self._transport = self._transport.clock.monotonic_s, None
+            now_s = self._transport.clock.monotonic_s
+            self._transport = None
             end_s = now_s() + CLOSE_WAIT_S
             for name, work in self._running.items():
                 if not work.join(max(0.0, end_s - now_s())):
@@ -213,10 +217,13 @@ class _ConnectorLoop:
         self.orders = Orders()
         self.target_waits = TargetWaits()
         self.is_awaited = self.is_held = False
-        self.may_open_target, self.is_open = True, False
+        self.may_open_target = True
+        self.is_open = False
         self.draft: Sink | None = None
-        self._connector, self.fills_table = connector, fills_table
-        self._pause_s, self._failed_s = RETRY_PAUSE_S.first, -inf
+        self._connector = connector
+        self.fills_table = fills_table
+        self._pause_s = RETRY_PAUSE_S.first
+        self._failed_s = -inf
         self._first_failure = 0.0, -1
         """The time of the first of a series of failures, and `_moved_count` at that time."""
 
@@ -231,7 +238,8 @@ class _ConnectorLoop:
         return max(0.0, last_s - self._first_failure[0])
 
     def _is_failing(self, now_s: float) -> bool:
-        state, is_recent = self.status.state, now_s < self._failed_s + self._pause_s + RECOVERED_S
+        state = self.status.state
+        is_recent = now_s < self._failed_s + self._pause_s + RECOVERED_S
         has_moved = self._moved_count != self._first_failure[1]
         return not has_moved and (state == "retrying" or (state == "running" and is_recent))
 
@@ -240,8 +248,10 @@ class _ConnectorLoop:
         return self.status.records + self.status.skipped + self.status.dead_letters
 
     def run(self, transport: Transport, client_id: str, stop: threading.Event) -> Work:
-        admin, seat = transport.open_admin(), None
-        self.status.state, self.status.held_bytes = "standby", None
+        admin = transport.open_admin()
+        seat = None
+        self.status.state = "standby"
+        self.status.held_bytes = None
         self.status.unreadable = None
         # An earlier run that hangs was left behind, and keeps its own.
         target_waits = self.target_waits = TargetWaits()
@@ -251,15 +261,18 @@ class _ConnectorLoop:
                     if seat is None and (terms := self._terms(admin, client_id)):
                         seat = Seat(transport.open_input(terms, stop))
                     turn = Turn(transport, admin, seat, stop)
-                    turn.hurry, turn.orders = self.hurry, self.orders
+                    turn.hurry = self.hurry
+                    turn.orders = self.orders
                     turn.target_waits = target_waits
-                    turn.is_awaited, turn.fills_table = self.is_awaited, self.fills_table
+                    turn.is_awaited = self.is_awaited
+                    turn.fills_table = self.fills_table
                     yield from self._take_turn(turn)
                 except Exception as error:
                     self._note_error(error, transport.clock.monotonic_s())
                     yield RETRY_PAUSE_S.first if seat is None else 0.0
         except FlowlogError as error:
-            self.status.state, self.status.error = "failed", _text(error)
+            self.status.error = _text(error)
+            self.status.state = "failed"
             if stop.is_set():  # Nobody asks for it any more.
                 log.error("%s", error)
             else:
@@ -270,7 +283,8 @@ class _ConnectorLoop:
                 seat.member.close()
 
     def _take_turn(self, turn: Turn) -> Work:
-        connector, status = self._connector, self.status
+        connector = self._connector
+        status = self.status
         if status.state == "retrying":
             yield from turn.pause(self._pause_s)
         while not (self.may_open_target or turn.is_over):
@@ -279,7 +293,9 @@ class _ConnectorLoop:
         if turn.is_over:
             return
         if turn.seat is not None and not turn.seat.partitions:
-            status.state, status.error, status.held_bytes = "standby", "", None
+            status.state = "standby"
+            status.error = ""
+            status.held_bytes = None
             status.unreadable = None
             turn.target_waits.clear()
             self.orders.is_done |= status.kind == "sink" and turn.seat.rebalance_count > 0
@@ -287,13 +303,15 @@ class _ConnectorLoop:
         elif isinstance(connector, DeclaredSink):
             yield from self._run_sink(connector, turn)
         elif self.is_held:
-            status.state, status.error = "running", ""
+            status.state = "running"
+            status.error = ""
             yield from turn.pause(POLL_S)
         else:
             yield from run_source(connector, turn, status, self.endpoint)
 
     def _run_sink(self, sink: DeclaredSink, turn: Turn) -> Work:
-        self.orders.is_done, self.is_open = False, True
+        self.orders.is_done = False
+        self.is_open = True
         turn.is_recalled = lambda: not self.may_open_target
         try:
             if self.may_open_target:  # Another thread may have held it before `is_open` was set.
@@ -303,7 +321,8 @@ class _ConnectorLoop:
             turn.target_waits.end("other")  # The next attempt begins by opening the target.
 
     def _terms(self, admin: Admin, client_id: str) -> GroupTerms | None:
-        connector, topics = self._connector, [self._connector.topic.name]
+        connector = self._connector
+        topics = [self._connector.topic.name]
         if isinstance(connector, DeclaredSource):
             if connector.info.on_every_worker:
                 return None
@@ -313,7 +332,8 @@ class _ConnectorLoop:
 
     def _note_error(self, error: Exception, now_s: float) -> None:
         """Prepare the next attempt. Raises FlowlogError if no retry would help."""
-        status, connector = self.status, self._connector
+        status = self.status
+        connector = self._connector
         what = f"{status.kind} {connector.app}/{status.name}"
         if _is_bug(error):
             place = line_of_user(error)
@@ -326,12 +346,14 @@ class _ConnectorLoop:
             raise error
         if not self._is_failing(now_s):
             self._first_failure = now_s, self._moved_count
-        before_s, self._failed_s = self._failed_s, now_s
+        before_s = self._failed_s
+        self._failed_s = now_s
         is_repeated = self._failed_s - before_s < 3 * RETRY_PAUSE_S.longest
         self._pause_s = RETRY_PAUSE_S.after(self._pause_s if is_repeated else 0)
         if isinstance(error, RetryLaterError):
             self._pause_s = min(ASKED_PAUSE_MAX_S, max(RETRY_PAUSE_S.first, error.after_s))
-        status.state, status.error = "retrying", _text(error)
+        status.error = _text(error)
+        status.state = "retrying"
         status.retries += 1
         log.debug("%s failed", what, exc_info=error)
         is_function = isinstance(connector, DeclaredSource) and isinstance(

@@ -39,15 +39,20 @@ class SinkRowDecoder:
 
         `base` is added to the offsets.
         """
-        topic, migrate, guard = self._sink.topic, self._decode_migrated, self._guard
-        decode, decode_key = topic.value_serde.decode, topic.key_serde_or_text.decode
+        topic = self._sink.topic
+        migrate = self._decode_migrated
+        guard = self._guard
+        decode = topic.value_serde.decode
+        decode_key = topic.key_serde_or_text.decode
         if guard and messages:
             guard.check_type(messages[-1])
         is_erased = guard.is_erased if guard and guard.erased else None
         has_ts = topic.timestamp_of is not None
         rows: list[SinkRow] = []
         for message in messages:
-            key, value, time_ms = message.key(), message.value(), message.timestamp()[1]
+            key = message.key()
+            value = message.value()
+            time_ms = message.timestamp()[1]
             if is_erased and is_erased(message):
                 value = None
             try:

@@ -76,9 +76,14 @@ class SinkReplays:
         write: Callable[[int, list[SinkRow], int], None],
     ) -> None:
         """`commits` follows the sink's progress. `write` takes a partition, rows and a generation."""
-        self._sink, self._topic, self._topic_id = sink, sink.topic.name, topic_id
-        self._turn, self._admin = turn, turn.admin
-        self._events, self._commits, self._write = events, commits, write
+        self._sink = sink
+        self._topic = sink.topic.name
+        self._topic_id = topic_id
+        self._turn = turn
+        self._admin = turn.admin
+        self._events = events
+        self._commits = commits
+        self._write = write
         self._log = LetterLog(turn.admin, sink.app)
         self._keeps_offsets = self._is_denied = False
         self._ahead = defaultdict[int, dict[int, SinkRecord]](dict)
@@ -94,7 +99,8 @@ class SinkReplays:
 
     def start(self, *, keeps_offsets: bool, is_group_new: bool) -> None:
         """Ask again for the replays that a restored target has lost, and find the letters ahead."""
-        self._keeps_offsets, commits = keeps_offsets, self._commits
+        self._keeps_offsets = keeps_offsets
+        commits = self._commits
         self._events.read()  # It must be as new as the target's positions.
         last = {
             name: reservation
@@ -156,7 +162,8 @@ class SinkReplays:
             self._note_doubt(partition, generation, 0, self._commits[partition].offset)
 
     def _note_doubt(self, partition: int, generation: int, start: int, end: int) -> None:
-        name, of_topic = self._sink.name, (self._topic, self._topic_id)
+        name = self._sink.name
+        of_topic = (self._topic, self._topic_id)
         with self._unless_denied():
             self._events.append(RowsInDoubt(*of_topic, {}, name, generation, partition, start, end))
 
@@ -244,7 +251,8 @@ class SinkReplays:
         """None unless the letter is of this sink, and of one of this worker's partitions."""
         if letter.step != self._sink.name:
             return None
-        record, origin = letter.sink_record, letter.origin
+        record = letter.sink_record
+        origin = letter.origin
         if record is None or origin is None or origin[1] not in self._commits:
             return None
         return _Request(number, letter, record, LetterMessage(letter, origin))
@@ -270,7 +278,8 @@ class SinkReplays:
                 for request in requests
                 if request.message.offset() == last_offsets[request.message.key()]
             ]
-        decoder, pairs = SinkRowDecoder(self._admin, self._sink, self._topic_id), []
+        decoder = SinkRowDecoder(self._admin, self._sink, self._topic_id)
+        pairs = []
         erased = ErasedResults(self._admin, self._sink, self._topic_id)
         erased.refresh()
         for request in requests:
@@ -290,7 +299,9 @@ class SinkReplays:
 
     def _still_owed(self, part: Partition, requests: list[_Request]) -> list[_Request]:
         """Answer the requests whose rows need not or must not be written, and return the others."""
-        sink, now, owed = self._sink, (part.number, self._written_generation(part.number)), []
+        sink = self._sink
+        now = (part.number, self._written_generation(part.number))
+        owed = []
         written = next(
             (
                 reservation.letters
@@ -341,7 +352,8 @@ class SinkReplays:
 
     def _with_records(self, part: Partition, requests: list[_Request]) -> list[_Request]:
         """Fetch the records that letters only point to. What exceeds the limit keeps waiting."""
-        whole, fetched_bytes = [], 0
+        whole = []
+        fetched_bytes = 0
         for request in requests:
             if not request.letter.field("omitted"):
                 whole.append(request)
@@ -398,7 +410,8 @@ class SinkReplays:
 
     def _reserve(self, partition: int, letters: tuple[str, ...]) -> int:
         """A generation belongs to the first entry of the log that names it."""
-        name, of_topic = self._sink.name, (self._topic, self._topic_id)
+        name = self._sink.name
+        of_topic = (self._topic, self._topic_id)
         while True:
             used = [move.generation for move in self._events.moves_of(name, *of_topic)]
             generation = 1 + max([self._commits[partition].generation, *used])
@@ -422,7 +435,8 @@ class SinkReplays:
 
     def _last_resync(self, message: Any) -> int:
         """The generation of the last resync that has made the sink read the message, or 0."""
-        partition, offset = message.partition(), message.offset()
+        partition = message.partition()
+        offset = message.offset()
         moves = self._events.moves_of(self._sink.name, self._topic, self._topic_id)
         generations = (
             move.generation for move in moves if move.starts.get(partition, offset + 1) <= offset

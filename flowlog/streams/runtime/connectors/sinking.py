@@ -129,9 +129,12 @@ class _SinkFeeder:
     ) -> None:
         """`output`: for its dead letters, and its group's offsets."""
         assert turn.seat is not None
-        self._sink, self._name = sink, sink.topic.name
-        self._turn, self._admin = turn, turn.admin
-        self._member, self._partitions = turn.seat.member, turn.seat.partitions
+        self._sink = sink
+        self._name = sink.topic.name
+        self._turn = turn
+        self._admin = turn.admin
+        self._member = turn.seat.member
+        self._partitions = turn.seat.partitions
         self._output = output
         self._topic_id = ids_of(turn.admin, [self._name])[self._name]
         self._erased = ErasedResults(turn.admin, sink, self._topic_id)
@@ -180,7 +183,8 @@ class _SinkFeeder:
         for part, held in self._admin.offset_ranges(new).items() if new else ():
             self._commits[part.number] = SinkCommit(held.start, is_placeholder=True)
         self._commit()  # So that lag shows.
-        waits, now_s = self._turn.target_waits, self._turn.clock.monotonic_s
+        waits = self._turn.target_waits
+        now_s = self._turn.clock.monotonic_s
         waits.begin("open", now_s())
         with (
             self._sink.sink.open(self._run) as self._writer,
@@ -204,7 +208,9 @@ class _SinkFeeder:
 
         Raises ConnectorError if the target does not fit the topic, StateError if rows would double.
         """
-        sink, problems, is_group_new = self._sink, [], False
+        sink = self._sink
+        problems = []
+        is_group_new = False
         orders = self._turn.orders
         if has_rows_of_other_data(
             self._admin, sink, self._writer, self._topic_id, orders.known_ids
@@ -214,7 +220,8 @@ class _SinkFeeder:
         self._events.read()  # Before the survey, so that no later resync goes unnoticed.
         self._move_count = self._resync_count()
         for facts in survey_sink(self._admin, sink, self._writer, self._topic_id, self._partitions):
-            start, self._keeps_offsets = start_of(sink, facts), facts.keeps_positions
+            start = start_of(sink, facts)
+            self._keeps_offsets = facts.keeps_positions
             is_group_new |= facts.commit is None or facts.commit.is_placeholder
             if start.is_unchecked:
                 log.warning(_UNCHECKED, sink.name, self._name, facts.number, sink.name)
@@ -240,7 +247,9 @@ class _SinkFeeder:
         return BoundedReader(self._admin, ranges, patience_s=inf)
 
     def _write_until_over(self, reader: BoundedReader) -> Work:
-        turn, info, check_s = self._turn, self._sink.info, self._turn.clock.monotonic_s() + CHECK_S
+        turn = self._turn
+        info = self._sink.info
+        check_s = self._turn.clock.monotonic_s() + CHECK_S
         busy_s = turn.clock.monotonic_s()
         while not turn.is_over:
             is_awaited = turn.orders.is_once and not turn.orders.is_done
@@ -282,7 +291,8 @@ class _SinkFeeder:
             self._write(partition, waiting.take(turn.clock.monotonic_s()))
 
     def _write_due(self, now_s: float) -> None:
-        turn, info = self._turn, self._sink.info
+        turn = self._turn
+        info = self._sink.info
         is_full = sum(waiting.size_bytes for waiting in self._waiting.values()) > WAITING_BYTES_MAX
         for partition, waiting in list(self._waiting.items()):
             is_due = now_s - waiting.since_s >= info.batch_s or turn.stop.is_set()
@@ -326,7 +336,8 @@ class _SinkFeeder:
             if partition not in self._waiting:
                 self._waiting[partition] = WaitingRows(now_s, takes_answers=self._takes_answers)
             self._waiting[partition].add(messages)
-            claimed, last = self._commits[partition].claimed, messages[-1]
+            claimed = self._commits[partition].claimed
+            last = messages[-1]
             if claimed is not None and last.offset() + 1 >= claimed:
                 self._update(partition, claimed=last.offset() + 1, checksum=checksum_of(last))
         for (_, partition), end in polled.ends.items():
@@ -340,7 +351,8 @@ class _SinkFeeder:
         limit = self._sink.info.batch_records
         if self._referring:
             wanted = self._without_reset(wanted)
-        index, base = 0, position_of(self._commits[partition].generation, 0)
+        index = 0
+        base = position_of(self._commits[partition].generation, 0)
         while index < len(wanted):
             end = answer_end(wanted, index + limit) if self._takes_answers else index + limit
             batch = wanted[index:end]
@@ -428,7 +440,8 @@ class _SinkFeeder:
                 self._output.roll_back()  # Now the sender knows how large a letter may be.
 
     def _store(self, partition: int, rows: list[SinkRow], *messages: Any) -> None:
-        before, offset = self._commits[partition], messages[-1].offset() + 1
+        before = self._commits[partition]
+        offset = messages[-1].offset() + 1
         position = position_of(before.generation, offset)
         checksum = checksum_of(messages[-1])
         self._write_batch(SinkBatch(partition, rows, before.position, position, checksum), messages)
@@ -436,7 +449,8 @@ class _SinkFeeder:
 
     def _store_replayed(self, partition: int, rows: list[SinkRow], generation: int) -> None:
         """Write replayed rows. The target keeps its offset and its checksum."""
-        before, writer = self._commits[partition], self._writer
+        before = self._commits[partition]
+        writer = self._writer
         position = position_of(generation, before.written_offset)
         with self._waiting_for("other"):
             checksums = writer.stored_checksums() if isinstance(writer, ChecksumWriter) else {}
@@ -455,7 +469,8 @@ class _SinkFeeder:
             if stored.get(batch.partition) == batch.stored_offset:
                 raise _UnmovedOffsetError(self._run, batch)
         self._status.records += len(batch.rows)
-        self._status.state, self._status.error = "running", ""
+        self._status.state = "running"
+        self._status.error = ""
 
     def _update(self, partition: int, **changes: int) -> None:
         self._commits[partition] = replace(self._commits[partition], **changes)
@@ -469,7 +484,8 @@ class _SinkFeeder:
         if not self._behind:  # A write that seemed to fail may have taken effect.
             self._turn.target_waits.end("write")
         if not self._behind or self._status.state == "standby":
-            self._status.state, self._status.error = "running", ""
+            self._status.state = "running"
+            self._status.error = ""
 
     def _commit(self) -> bool:
         """Tell the group what has changed; return whether it has all of that."""
@@ -493,7 +509,8 @@ class _SinkFeeder:
 
     def _trim(self) -> None:
         """Delete what was written longer ago than `keep`. If that fails, the next call does it."""
-        now_s, keep_s = self._turn.clock.now_ms() // 1000, self._sink.keep_ms / 1000
+        now_s = self._turn.clock.now_ms() // 1000
+        keep_s = self._sink.keep_ms / 1000
         self._commits |= {
             number: commit.with_checkpoint(now_s, keep_s)
             for number, commit in self._commits.items()

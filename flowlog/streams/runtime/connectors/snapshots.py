@@ -42,20 +42,24 @@ class Snapshots:
     """A watcher of the positions of the sources that the app's tables have to wait for."""
 
     def __init__(self, admin: Admin, topology: Topology) -> None:
-        self._clock, self._uses, ranges = admin.clock, _Uses(topology), {}
+        self._clock = admin.clock
+        self._uses = _Uses(topology)
+        ranges = {}
         self.awaited = {source.name for source in self._uses.awaited}
         """The sources of tables, also those that have long committed their rows."""
         self._missing: dict[Partition, _FirstRows] = {}
         for source in self._uses.awaited:
             prepare_positions(admin, source)
-            rows, committed = _FirstRows(source), committed_range(admin, source)
+            rows = _FirstRows(source)
+            committed = committed_range(admin, source)
             for record in read_records(admin, committed):
                 rows.note(record.key, record.value)
             if not rows.are_committed:
                 log.info("%s: the steps wait for the first rows of %s", source.app, source.name)
                 self._uses.warn_of_older_records(source)
                 [(part, read)] = committed.items()
-                self._missing[part], ranges[part] = rows, OffsetRange(read.end, NO_END)
+                ranges[part] = OffsetRange(read.end, NO_END)
+                self._missing[part] = rows
         self._reader = BoundedReader(admin, ranges, patience_s=inf)
 
     @property

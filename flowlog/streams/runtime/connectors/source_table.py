@@ -36,7 +36,9 @@ class TableOfSource:
 
     def __init__(self, source: DeclaredSource, turn: Turn) -> None:
         self.stops_at_bad_rows = source.on_error == STOP
-        self._topic, self._admin, self._orders = source.topic, turn.admin, turn.orders
+        self._topic = source.topic
+        self._admin = turn.admin
+        self._orders = turn.orders
         self._seen: set[int] = set()
 
     def change_to(self, records: Iterable[Any]) -> TableChange:
@@ -44,8 +46,11 @@ class TableOfSource:
 
         All keys are in memory meanwhile, and so are the rows that differ.
         """
-        keys, values = self._topic.key_serde_or_text, self._topic.value_serde
-        held, wanted, updates = self._digests(), set[bytes](), dict[bytes, Any]()
+        keys = self._topic.key_serde_or_text
+        values = self._topic.value_serde
+        held = self._digests()
+        wanted = set[bytes]()
+        updates = dict[bytes, Any]()
         self._seen.clear()
         self._orders.repeated_count = 0
         for record in (record for record in records if record.key is not None):
@@ -69,7 +74,8 @@ class TableOfSource:
 
     def _digests(self) -> dict[bytes, bytes]:
         """The digests of the committed rows, by key."""
-        admin, digests = self._admin, dict[bytes, bytes]()
+        admin = self._admin
+        digests = dict[bytes, bytes]()
         ranges = admin.offset_ranges(admin.partitions([self._topic.name]))
         expires = "delete" in admin.topic_settings(self._topic.name).get("cleanup.policy", "")
         if expires and any(offsets.start for offsets in ranges.values()):

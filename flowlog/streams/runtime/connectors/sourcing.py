@@ -78,7 +78,8 @@ def _open_output(source: DeclaredSource, turn: Turn) -> Output:
 
     A source on every worker has none. Nobody would end a dead worker's open transaction.
     """
-    name, is_alone = source.group, not source.info.on_every_worker
+    name = source.group
+    is_alone = not source.info.on_every_worker
     return turn.transport.open_output(
         name, is_transactional=is_alone, stop=turn.stop, fixed_id=name
     )
@@ -116,7 +117,8 @@ class _SourceWriter:
         else:
             yield from self._read_alone(endpoint)
         while not (self._turn.is_over or self._resync.is_requested()):
-            self._status.state, self._status.error = "finished", ""
+            self._status.state = "finished"
+            self._status.error = ""
             yield from self._turn.pause(POLL_S)
 
     def _read_alone(self, endpoint: Endpoint) -> Work:
@@ -143,7 +145,8 @@ class _SourceWriter:
 
         Records that it reads again would get new offsets, and count as new.
         """
-        admin, topic = self._turn.admin, self._source.positions_topic
+        admin = self._turn.admin
+        topic = self._source.positions_topic
         for last in ErasureLog(admin, self._source.app).read().requests[-1:]:
             if topic in last.ends and ids_differ(
                 last.ends[topic][0], ids_of(admin, [topic])[topic]
@@ -156,12 +159,14 @@ class _SourceWriter:
                 )
 
     def _claim(self) -> bytes:
-        claim, self._opened_s = self._positions.claim(), self._turn.clock.monotonic_s()
+        claim = self._positions.claim()
+        self._opened_s = self._turn.clock.monotonic_s()
         self._commit()
         return claim
 
     def _read(self, positions: dict[str, Any], endpoint: Endpoint) -> Work:
-        source, turn = self._source, self._turn
+        source = self._source
+        turn = self._turn
         run = SourceRun(
             app=source.app,
             name=source.name,
@@ -189,7 +194,8 @@ class _SourceWriter:
                 is_old = self._turn.clock.monotonic_s() - (self._opened_s or inf) > BACKLOG_COMMIT_S
                 if is_old or not chunk.has_more:
                     self._commit()
-                    self._status.state, self._status.error = "running", ""
+                    self._status.state = "running"
+                    self._status.error = ""
                 has_snapshot = (
                     SNAPSHOT_POSITION in positions or SNAPSHOT_POSITION in chunk.positions
                 )
@@ -260,7 +266,8 @@ class _SourceWriter:
         self._bad_count += len(bad_rows)
 
     def _encoded(self, chunk: Chunk[Any, Any], bad_rows: list[BadRow]) -> list[OutRow]:
-        topic, now_ms = self._source.topic, self._turn.clock.now_ms()
+        topic = self._source.topic
+        now_ms = self._turn.clock.now_ms()
         encode = _encoder(self._source, topic.value_serde, "value")
         encode_key = _encoder(self._source, topic.key_serde_or_text, "key")
         rows: list[OutRow] = []
@@ -297,8 +304,11 @@ class _SourceWriter:
                 status.dead_letters += self._bad_count
             else:
                 status.skipped += self._bad_count
-            self._opened_s, self._record_count, self._bad_count = None, 0, 0
-        callbacks, self._callbacks = self._callbacks, []
+            self._opened_s = None
+            self._record_count = 0
+            self._bad_count = 0
+        callbacks = self._callbacks
+        self._callbacks = []
         for callback in callbacks:
             callback()
 

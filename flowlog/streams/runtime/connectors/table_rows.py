@@ -26,10 +26,14 @@ class TableRowGuard:
     """
 
     def __init__(self, admin: Admin, sink: DeclaredSink, table: StoreNode, topic_id: str) -> None:
-        self._admin, self._app, self._table = admin, sink.app, table
+        self._admin = admin
+        self._app = sink.app
+        self._table = table
         self._known_headers = set(migrated_headers(table))
         self._window_bytes = sink.node.window_bytes if sink.node else 0
-        self._sink, self._topic_id, self._erasures = sink, topic_id, ErasureLog(admin, sink.app)
+        self._sink = sink
+        self._topic_id = topic_id
+        self._erasures = ErasureLog(admin, sink.app)
         self.erased: dict[bytes, dict[int, int]] = {}
         """By key, the topic's end offsets at its last erasure."""
         self.read_erasures()

@@ -86,7 +86,9 @@ class Turn:
     def __init__(
         self, transport: Transport, admin: Admin, seat: Seat | None, stop: threading.Event
     ) -> None:
-        self.transport, self.admin, self.clock = transport, admin, transport.clock
+        self.transport = transport
+        self.admin = admin
+        self.clock = transport.clock
         self.seat = seat
         self.stop = stop
         self.hurry = threading.Event()

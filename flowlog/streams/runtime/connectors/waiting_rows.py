@@ -56,8 +56,11 @@ class WaitingRows:
     def take(self, now_s: float) -> list[Any]:
         """Remove and return the messages that are ready, or all if it `has_too_much`."""
         count = len(self._messages) if self.has_too_much else self.ready_count
-        taken, self._messages = self._messages[:count], self._messages[count:]
-        self.since_s, self.size_bytes, self.ready_count = now_s, _size_bytes(self._messages), 0
+        taken = self._messages[:count]
+        self._messages = self._messages[count:]
+        self.size_bytes = _size_bytes(self._messages)
+        self.since_s = now_s
+        self.ready_count = 0
         return taken
 
 

@@ -89,7 +89,8 @@ class BackfillJob(Job[Backfills]):
     def close(self) -> None:
         if self._reader is not None:
             self._reader.close()
-        self._reader, self._reading = None, {}
+        self._reader = None
+        self._reading = {}
 
     def _read(self, wanted: Mapping[TopicPart, Backfills]) -> None:
         try:
@@ -116,7 +117,8 @@ class BackfillJob(Job[Backfills]):
         ranges = self._links.admin.offset_ranges([Partition(*part) for part in shares])
         offsets = {}
         for part, share in shares.items():
-            backfill, held = share.pending[0], ranges[Partition(*part)]
+            backfill = share.pending[0]
+            held = ranges[Partition(*part)]
             end = (
                 held.end
                 if backfill.end_offset == END_UNKNOWN
@@ -133,7 +135,8 @@ class BackfillJob(Job[Backfills]):
     def _note_deleted(self, share: Backfills, start_offset: int) -> None:
         backfill = share.pending[0]
         if backfill.offset < start_offset:
-            place, names = Partition(*share.part), ", ".join(backfill.targets)
+            place = Partition(*share.part)
+            names = ", ".join(backfill.targets)
             topology = self._links.topics.topology
             if place.topic in topology.stream_topics() - topology.accepted_missing:
                 raise input_missing(
@@ -146,7 +149,8 @@ class BackfillJob(Job[Backfills]):
             share.note_deleted(start_offset)
 
     def _note_start(self, share: Backfills, part: Partition) -> None:
-        app, names = self._links.app, ", ".join(share.pending[0].targets)
+        app = self._links.app
+        names = ", ".join(share.pending[0].targets)
         log.info("%s: backfills %s from %s", app, names, part)
         if "compact" in self._links.admin.topic_settings(part.topic).get("cleanup.policy", ""):
             log.warning(_COMPACTED, app, part, names)
@@ -154,7 +158,9 @@ class BackfillJob(Job[Backfills]):
     def _give(
         self, share: Backfills, part: TopicPart, messages: Sequence[Any], seen_end: int
     ) -> None:
-        task, backfill, place = share.task, share.pending[0], Partition(*part)
+        task = share.task
+        backfill = share.pending[0]
+        place = Partition(*part)
         if not messages and seen_end <= backfill.offset:
             return
         if (messages[0].offset() if messages else seen_end) > backfill.offset + 1:  # 1: a marker

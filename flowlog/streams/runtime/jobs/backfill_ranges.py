@@ -109,7 +109,8 @@ class Backfills(Share):
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
-        backfill, task = self.pending[0], self.task
+        backfill = self.pending[0]
+        task = self.task
         if backfill.partition >= 0:
             place = self._around.topology.partitioner_of(task.sub_topology)
             count = self._around.partition_counts[backfill.topic]
@@ -140,7 +141,8 @@ class Backfills(Share):
 
     def note_deleted(self, start_offset: int) -> None:
         """The running backfill does not get the records from its offset up to this one."""
-        lost, ranges = self.pending[0], list[Backfill]()
+        lost = self.pending[0]
+        ranges = list[Backfill]()
         for backfill in self.ranges:
             if (backfill.topic, backfill.partition, backfill.targets) == (*self.part, lost.targets):
                 ranges.append(replace(backfill, end_offset=min(backfill.end_offset, lost.offset)))
@@ -266,7 +268,8 @@ class Backfills(Share):
             yield backfill
 
     def _new(self, last: TaskPosition) -> Iterator[Backfill]:
-        task, known = self.task, {*last.stores, *last.destinations, *last.sinks}
+        task = self.task
+        known = {*last.stores, *last.destinations, *last.sinks}
         for topic in task.topics:
             source = self._sources[topic]
             names = tuple(sorted(self._targets(source).keys() - known))
@@ -323,7 +326,8 @@ class Backfills(Share):
             return 0 if stored is None else SNAPSHOTS.decode(unpack_value(stored)[1]).version
 
         for message in messages:
-            key, time_ms = message.key(), message.timestamp()[1]
+            key = message.key()
+            time_ms = message.timestamp()[1]
             headers = message.headers() or []
             version = dict(headers).get(command_records.VERSION) or b""
             if key is None or not version.isdigit() or int(version) > version_of(key):

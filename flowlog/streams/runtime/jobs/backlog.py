@@ -44,7 +44,8 @@ class _Steps:
     """
 
     def __init__(self, topology: Topology, backlog: Backlog) -> None:
-        upstream, kept = Upstream(topology), backlog.kept
+        upstream = Upstream(topology)
+        kept = backlog.kept
         self.held = FileInputs(topology).held
         writers = (
             writer for topic in (kept.topics if kept else ()) for writer in upstream.writers[topic]
@@ -75,7 +76,8 @@ class _OwnShare(BacklogShare):
 
     def __init__(self, task: Task, last: TaskPosition, backlog: Backlog, steps: _Steps) -> None:
         super().__init__(task)
-        self._backlog, self._steps = backlog, steps
+        self._backlog = backlog
+        self._steps = steps
         self._time = last.held or HeldTime(last.stream_time_ms)
         own = [stage.node for stage in task.sub_topology.stages if stage.node in steps.ranks]
         noted = last.late_steps if backlog.notes_late else ()
@@ -108,10 +110,12 @@ class _OwnShare(BacklogShare):
         self._backlog.has_late |= bool(self._late) and self._backlog.recomputes_late
 
     def release(self) -> None:
-        rank, task = min(self.ranks.values()), self.task
+        rank = min(self.ranks.values())
+        task = self.task
         is_kept = any(self.ranks.get(node) == rank for node in self._kept)
         self.ranks = {node: node_rank for node, node_rank in self.ranks.items() if node_rank > rank}
-        self._time, self.holds_handover = HeldTime(self._time.time_ms, rank + 1), bool(self.ranks)
+        self._time = HeldTime(self._time.time_ms, rank + 1)
+        self.holds_handover = bool(self.ranks)
         task.progress.needs_commit = True
         task.shares.refresh()
         if is_kept:
@@ -132,7 +136,8 @@ class BacklogJob(Job[BacklogShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        self._backlog, self._kept = tools.backlog, tools.backlog and tools.backlog.kept
+        self._backlog = tools.backlog
+        self._kept = tools.backlog and tools.backlog.kept
         self._own = _Steps(tools.links.topics.topology, tools.backlog) if tools.backlog else None
 
     def join(self, task: Task, last: TaskPosition) -> BacklogShare:
@@ -172,7 +177,8 @@ class BacklogJob(Job[BacklogShare]):
 
     def _is_at_rest(self, shares: Sequence[BacklogShare]) -> bool:
         """Whether all that leads to its steps is processed and committed. Other input may go on."""
-        topics, own = self._links.topics, self._own
+        topics = self._links.topics
+        own = self._own
         assert own is not None, "it has a backlog"
         if len(shares) < sum(
             sub_topology.task_count(topics.counts)

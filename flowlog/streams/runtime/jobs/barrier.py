@@ -33,7 +33,8 @@ class Barriers:
         self._positions: Positions | None = None
 
     def begin_pass(self) -> None:
-        self._is_checking, self._positions = False, None
+        self._is_checking = False
+        self._positions = None
 
     def may_ask(self) -> bool:
         """Whether this is one of the passes in which the jobs ask the cluster."""
@@ -41,7 +42,8 @@ class Barriers:
             not self._is_checking
             and (now_s := self._links.clock.monotonic_s()) >= self._next_check_s
         ):
-            self._is_checking, self._next_check_s = True, now_s + CHECK_S
+            self._is_checking = True
+            self._next_check_s = now_s + CHECK_S
         return self._is_checking
 
     def positions(self) -> Positions:

@@ -84,7 +84,8 @@ class ClockJob(Job[ClockShare]):
         return ClockShare(task)
 
     def poll(self, shares: Sequence[ClockShare]) -> Sequence[ClockShare]:
-        end, own = self._tools.input_end, [share for share in shares if share.stages]
+        end = self._tools.input_end
+        own = [share for share in shares if share.stages]
         if end.stops_clock and end.clock_ms is None:
             end.clock_ms = self._tools.around.wall_clock()
         role = self._links.guard.role
@@ -107,7 +108,8 @@ class ClockJob(Job[ClockShare]):
         return Need.TURN
 
     def step(self, share: ClockShare, is_over: IsOver) -> bool:
-        task, has_worked = share.task, False
+        task = share.task
+        has_worked = False
         while task.state is RUNNING and (operator := share.next_due()):
             has_worked = share.owes_commit = task.progress.needs_commit = True
             with self._steps.calling(task):

@@ -147,7 +147,8 @@ class DueResultsJob(Job[DueShare]):
         return Need.TURN if share.stages else Need.NOTHING
 
     def step(self, share: DueShare, is_over: IsOver) -> bool:
-        task, has_results = share.task, bool(share.stages)
+        task = share.task
+        has_results = bool(share.stages)
         task.progress.needs_commit = True
         while share.stages and task.state is RUNNING:
             with self._steps.calling(task):

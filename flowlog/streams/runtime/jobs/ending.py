@@ -106,7 +106,8 @@ class EndJob(Job[EndShare]):
 
     def _is_at_rest(self, shares: Sequence[EndShare]) -> bool:
         """Whether all tasks run here, have processed all their input, and have committed it."""
-        topics, tasks = self._links.topics, [share.task for share in shares]
+        topics = self._links.topics
+        tasks = [share.task for share in shares]
         parts = topics.topology.sub_topologies
         if len(tasks) < sum(sub_topology.task_count(topics.counts) for sub_topology in parts):
             return False

@@ -93,7 +93,8 @@ def erase_rows(task: Task, search: RowSearch) -> None:
         task.pipeline.old_records.deleting.update(search.keys_by_step.get(step.name, ()))
         if node not in search.found:
             continue
-        store, stage = task.pipeline.stores_for(node)[node.name], task.pipeline.stage_of(node)
+        store = task.pipeline.stores_for(node)[node.name]
+        stage = task.pipeline.stage_of(node)
         rows = {
             row_key: row
             for row_key in search.found[node]

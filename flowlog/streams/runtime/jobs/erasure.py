@@ -102,7 +102,8 @@ class ErasureJob(Job[ErasureShare]):
         return Need.COMMIT if share.goal.number and share.progress < share.goal else None
 
     def step(self, share: ErasureShare, is_over: IsOver) -> bool:
-        task, keys = share.task, self._keys_to_erase(share)
+        task = share.task
+        keys = self._keys_to_erase(share)
         if share.search is None or share.search.keys_by_step != keys:
             share.search = RowSearch(task, keys)
             share.hold(holds_input=True)
@@ -110,13 +111,15 @@ class ErasureJob(Job[ErasureShare]):
             return True
         if not self._has_offsets(task):
             return False
-        search, share.search = share.search, None
+        search = share.search
+        share.search = None
         if not share.waits_for_calls:
             share.hold(holds_input=True)
             drop_calls(task, keys)
         with self._steps.calling(task):
             erase_rows(task, search)
-        share.progress, task.progress.needs_commit = share.goal, True
+        share.progress = share.goal
+        task.progress.needs_commit = True
         return True
 
     def catch_up(self, topics: Collection[str]) -> None:
@@ -154,8 +157,10 @@ class ErasureJob(Job[ErasureShare]):
 
     def _check_tasks(self, request: Erasure) -> None:
         """Find out how far all tasks are, and end the erasure if they have paused."""
-        admin, topics = self._links.quick_admin, self._links.topics
-        names, positions = topics.topology.source_topics(), self._barriers.positions()
+        admin = self._links.quick_admin
+        topics = self._links.topics
+        names = topics.topology.source_topics()
+        positions = self._barriers.positions()
         parts = [Partition(name, number) for name in names for number in range(topics.counts[name])]
         if not partitions_behind(parts, positions, ErasureProgress(request.number)):
             self._deleted_number = request.number
@@ -178,7 +183,9 @@ class ErasureJob(Job[ErasureShare]):
                 self._log.read()
 
     def _set_goal(self, share: ErasureShare) -> None:
-        erased, is_live, progress = self._erased, self._links.guard.role.is_live, share.progress
+        erased = self._erased
+        is_live = self._links.guard.role.is_live
+        progress = share.progress
         goal = ErasureProgress(erased.current_era, has_paused=True)
         if (request := erased.in_progress) and is_live:
             # A task behind a repartition topic pauses at once if it makes calls. Otherwise a hanging
@@ -201,7 +208,8 @@ class ErasureJob(Job[ErasureShare]):
         """The keys by step. An ended erasure has left rows only in the versions that were not
         running.
         """
-        erased, keys = self._erased, defaultdict[str, set[bytes]](set)
+        erased = self._erased
+        keys = defaultdict[str, set[bytes]](set)
         for request in erased.requests:
             has_rows = request is erased.in_progress or share.task.app in request.others
             if has_rows and share.progress.number < request.number <= share.goal.number:

@@ -83,7 +83,8 @@ class ReportJob(Job[ReportShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        self._erased, topology = tools.around.erased, tools.links.topics.topology
+        self._erased = tools.around.erased
+        topology = tools.links.topics.topology
         self._hops = cache(partial(topics_by_hop, topology))
         self._written = {
             topic: [written.topic.name for written in part.writes]
@@ -115,7 +116,8 @@ class ReportJob(Job[ReportShare]):
         return Need.COMMIT if share.left else None
 
     def step(self, share: ReportShare, is_over: IsOver) -> bool:
-        task, passed = share.task, share.passed
+        task = share.task
+        passed = share.passed
         task.progress.needs_commit = True
         while share.left:
             task.pipeline.unreported.maybe_report(
@@ -132,9 +134,11 @@ class ReportJob(Job[ReportShare]):
         parts = {part for share in shares for hop in self._rounds(share.task) for part in hop}
         ends = self._links.quick_admin.end_offsets(sorted(parts))
         for share in shares:
-            task, wait = share.task, share.wait
+            task = share.task
+            wait = share.wait
             if wait is None or not (wait.rounds or wait.ends):
-                commit, count = task.committed_position.commit_number, len(self._erased.requests)
+                commit = task.committed_position.commit_number
+                count = len(self._erased.requests)
                 wait = share.wait = _Wait(commit, count, self._rounds(task), {})
             while True:
                 wait.ends = {
@@ -150,7 +154,8 @@ class ReportJob(Job[ReportShare]):
                 share.left += task.pipeline.unreported.places()
 
     def _rounds(self, task: Task) -> deque[list[Partition]]:
-        counts, hops = self._links.topics.counts, self._hops(task.id.sub_topology)
+        counts = self._links.topics.counts
+        hops = self._hops(task.id.sub_topology)
         return deque(
             [Partition(topic, number) for topic in hop for number in range(counts[topic])]
             for hop in hops
@@ -161,7 +166,8 @@ class ReportJob(Job[ReportShare]):
         position = positions.get((part.topic, part.number))
         offset = 0 if position is None else position.offset
         if (part.topic, part.number) in task.parts:  # Another worker may have taken the task.
-            position, offset = task.committed_position, task.committed_offsets.get(part.topic, 0)
+            position = task.committed_position
+            offset = task.committed_offsets.get(part.topic, 0)
         if position is None:
             return not end
         if position.due or not all(map(position.has_filled, self._written[part.topic])):

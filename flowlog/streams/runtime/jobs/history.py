@@ -114,7 +114,8 @@ class HistoryJob(Job[HistoryHold]):
         return True
 
     def _find_ends(self, share: HistoryHold) -> None:
-        links, partition = self._links, share.task.partition
+        links = self._links
+        partition = share.task.partition
         for name, topics in share.inputs.items():
             ended = self._events.find(HistoryEnded, name, links.topics.ids.get(name, ""))
             if share.passed[name] or not ended or share.ends.setdefault(name) is not None:
@@ -139,7 +140,8 @@ class HistoryJob(Job[HistoryHold]):
 
         A writer keeps its windows open until each of its histories has passed.
         """
-        topology, counts = self._links.topics.topology, self._links.topics.counts
+        topology = self._links.topics.topology
+        counts = self._links.topics.counts
         done = {
             part
             for part, position in positions.items()

@@ -121,7 +121,9 @@ class Job[S: Share](ABC):
 
     def __init__(self, tools: JobTools) -> None:
         self._tools = tools
-        self._links, self._steps, self._barriers = tools.links, tools.steps, tools.barriers
+        self._links = tools.links
+        self._steps = tools.steps
+        self._barriers = tools.barriers
 
     @abstractmethod
     def join(self, task: Task, last: TaskPosition) -> S:

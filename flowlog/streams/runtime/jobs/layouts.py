@@ -71,7 +71,8 @@ class LayoutShare(Share):
 
     def convert(self) -> None:
         """Take one step. The task must have nothing to commit before, and be committed after."""
-        node, task = self._converting[0], self.task
+        node = self._converting[0]
+        task = self.task
         assert node.panes is not None, node.name
         flushed = node.panes.give_up_some(task.stores[node.name], Operator.step_rows)
         task.pipeline.migrated[node.name] = flushed
@@ -88,7 +89,8 @@ class LayoutShare(Share):
         return {"layouts": self._use()}
 
     def written(self) -> None:
-        before, self._committed = self._committed, self._use()
+        before = self._committed
+        self._committed = self._use()
         if before is LayoutUse.STORED and self._committed is LayoutUse.UNKNOWN:
             log.info("%s: task %s has only the layouts of 0.2.0 now", self.task.app, self.task.id)
         if self._converting and not self._has_panes(self._converting[0]):

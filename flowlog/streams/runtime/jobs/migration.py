@@ -88,8 +88,10 @@ class RowWalks(Share):
             StateError: a migration has failed. No row of the batch has changed.
             ProcessingError: a step raised and its policy is to stop.
         """
-        task, walk = self.task, self.pending[0]
-        scan, self._scan = self._scan, None  # After an error, the batch is read again.
+        task = self.task
+        walk = self.pending[0]
+        scan = self._scan
+        self._scan = None  # After an error, the batch is read again.
         scan = (self._migrate if walk.migration else self._fill)(walk, scan, is_over)
         task.progress.needs_commit = True
         if scan.is_done:
@@ -98,10 +100,13 @@ class RowWalks(Share):
             del self.pending[0]
             self._emit = None
         else:
-            self.pending[0], self._scan = replace(walk, cursor=scan.cursor), scan
+            self.pending[0] = replace(walk, cursor=scan.cursor)
+            self._scan = scan
 
     def _migrate(self, walk: RowWalk, scan: RowScan | None, is_over: IsOver) -> RowScan:
-        task, node, flushed = self.task, self._tables[walk.table], Flushed()
+        task = self.task
+        node = self._tables[walk.table]
+        flushed = Flushed()
         assert isinstance(node, UserStateNode), node.name
         first = [migration.id for migration in node.migrations].index(walk.migration)
         decode = migrating_decoder(node.name, node.migrations[first:])
@@ -118,7 +123,8 @@ class RowWalks(Share):
             return [convert([row])[0] for row in rows]  # This finds the row that fails.
 
         for rows in scan.chunks(is_over):
-            states, keys = convert(rows), [key for key, _ in rows]
+            states = convert(rows)
+            keys = [key for key, _ in rows]
             times = [stored[:TIMESTAMP_BYTES] for _, stored in rows]
             flushed.changes += zip(keys, map(add, times, states), strict=True)
             logged = keys if layout.changelog is None else map(layout.changelog.from_store, keys)
@@ -127,7 +133,8 @@ class RowWalks(Share):
         return scan
 
     def _fill(self, walk: RowWalk, scan: RowScan | None, is_over: IsOver) -> RowScan:
-        task, node = self.task, self._tables[walk.table]
+        task = self.task
+        node = self._tables[walk.table]
         if self._emit is None:
             self._emit = task.bind_rows(node, self._steps(walk))
             self._mute_waiting_groups(node, self.pending[1:])

@@ -132,7 +132,8 @@ class CallsShare(Share):
     # Commits
 
     def flush(self) -> None:
-        task, calls = self.task, self.task.calls
+        task = self.task
+        calls = self.task.calls
         if self.holds_input or not (calls.stages or self._open):
             return
         calls.keep_results()
@@ -140,7 +141,8 @@ class CallsShare(Share):
             ahead.forget_results_below(task.next_offsets.get(topic, 0))
         flushed = {queue.node.name: self._flush_queue(queue) for queue in calls.stages}
         self._open = {step: stored for step, stored in flushed.items() if stored}
-        self._settled, self._settled_by_step = {}, {}
+        self._settled = {}
+        self._settled_by_step = {}
         if calls.has_records:
             self._settled = calls.settled_offsets(list(calls.queues), task.next_offsets)
             for step, queue in calls.queues.items():
@@ -256,7 +258,8 @@ class OpenCallsJob(Job[CallsShare]):
         has_worked = False
         with self._asking_cluster():
             if self._reader is None:
-                self._reader, self._loading = self._open_reader(shares), shares
+                self._reader = self._open_reader(shares)
+                self._loading = shares
             while self._reader.left and not is_over():
                 if not (batches := self._reader.poll(0).batches):
                     break
@@ -283,12 +286,14 @@ class OpenCallsJob(Job[CallsShare]):
         return True
 
     def close(self) -> None:
-        reader, self._reader = self._reader, None
+        reader = self._reader
+        self._reader = None
         if reader is not None:
             reader.close()
 
     def _open_reader(self, shares: Sequence[CallsShare]) -> BoundedReader:
-        admin, ranges = self._links.admin, {}
+        admin = self._links.admin
+        ranges = {}
         if admin.describe_topics([self.part.topic]):
             held = admin.offset_ranges([self.part])[self.part]
             start = max(held.start, min(share.start_offset for share in shares))
@@ -296,11 +301,13 @@ class OpenCallsJob(Job[CallsShare]):
         return BoundedReader(admin, ranges, patience_s=inf)
 
     def _follow_end(self) -> None:
-        admin, now_s = self._links.quick_admin, self._links.clock.monotonic_s()
+        admin = self._links.quick_admin
+        now_s = self._links.clock.monotonic_s()
         if self._asked is not None and self._asked.done():
             if self._asked.exception() is None:
                 self.end_offset = self._asked.result()[self.part]
             self._asked = None
         if self._asked is None and self.is_written and now_s >= self._next_check_s:
-            self.is_written, self._next_check_s = False, now_s + END_CHECK_S
+            self.is_written = False
+            self._next_check_s = now_s + END_CHECK_S
             self._asked = admin.in_background(lambda: admin.end_offsets([self.part]))

@@ -83,7 +83,8 @@ class OutboxJob(Job[OutboxShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        links, topology = tools.links, tools.around.topology
+        links = tools.links
+        topology = tools.around.topology
         self._commands = {topics.commands for topics in topology.aggregate_topics()}
         self.has_format = bool(self._commands) and links.formats.allows(OUTBOX_FORMAT)
         self._allowed = allowed_outboxes(links.admin, topology)

@@ -56,7 +56,8 @@ class ReplayShare(Share):
 
     @cached_property
     def replayer(self) -> Replayer:
-        task, around = self.task, self._around
+        task = self.task
+        around = self._around
         return Replayer(
             around.topology,
             around.partition_counts,
@@ -75,7 +76,8 @@ class ReplayJob(Job[ReplayShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        links, transport = tools.links, tools.transport
+        links = tools.links
+        transport = tools.transport
         self._lock = threading.Lock()
         self._log = LetterLog(links.quick_admin, links.app)
         self._drawn_ticket = self._served_ticket = 0
@@ -103,9 +105,11 @@ class ReplayJob(Job[ReplayShare]):
             return ()
         by_part = {}
         with self._lock:
-            served, waiting = self._served_ticket, list(self._log.replays.waiting.items())
+            served = self._served_ticket
+            waiting = list(self._log.replays.waiting.items())
         for share in shares:
-            task, share.due = share.task, []
+            task = share.task
+            share.due = []
             # A commit without offsets would not fence a worker that has lost the task.
             if share.ticket <= served and task.next_offsets:
                 by_part.update({(topic, task.partition): share for topic in task.topics})
@@ -176,13 +180,15 @@ class ReplayJob(Job[ReplayShare]):
             yield READ_S if self._log.next_offset == before else 0.0
 
     def _advance(self, read: Callable[[], object]) -> None:
-        part, replays = self._log.part, self._log.replays
+        part = self._log.part
+        replays = self._log.replays
         with self._lock:
             try:
                 read()
             finally:
                 if self._log.replays is not replays:  # The topic was replaced.
-                    self._served_ticket, self._goal = 0, None
+                    self._served_ticket = 0
+                    self._goal = None
         if (
             replays.waiting
             and not self._goal
@@ -190,4 +196,5 @@ class ReplayJob(Job[ReplayShare]):
         ):
             self._goal = ticket, self._links.quick_admin.end_offsets([part])[part]
         if self._goal is not None and self._log.next_offset >= self._goal[1]:
-            self._served_ticket, self._goal = self._goal[0], None
+            self._served_ticket = self._goal[0]
+            self._goal = None

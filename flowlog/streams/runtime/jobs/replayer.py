@@ -118,7 +118,8 @@ class Replayer:
         backfills: Backfills,
     ) -> None:
         self._backfills = backfills
-        self._topology, self._counts = topology, counts
+        self._topology = topology
+        self._counts = counts
         self._pipeline = pipeline
         self._sub_topology = pipeline.sub_topology
         self._runs: dict[tuple[Node, Hashable], Callable[[Sequence[Any]], None]] = {}
@@ -133,9 +134,11 @@ class Replayer:
         """
         state: State
         try:
-            state, note = "replayed", self._replay(letter)
+            note = self._replay(letter)
+            state = "replayed"
         except _ObstacleError as obstacle:
-            state, note = "refused", str(obstacle)
+            state = "refused"
+            note = str(obstacle)
         if note:
             log.warning("%s: %s letter %s: %s", self._topology.app, state, letter.identity, note)
         outcome = msgspec.msgpack.encode(Entry(state, letter.identity, request=request, note=note))
@@ -152,7 +155,8 @@ class Replayer:
             raise _ObstacleError(
                 f"{given.app} wrote it, and this version has read the record itself"
             )
-        pipeline, steps = self._pipeline, self._pipeline.tally.steps
+        pipeline = self._pipeline
+        steps = self._pipeline.tally.steps
         filled = self._backfills.filled_with(letter).union(given.filled)
         done = steps_left_out(self._topology, step, only=given.only, filled=filled)
         if step in done:
@@ -197,7 +201,8 @@ class Replayer:
         return self._late_downstream(step, given.time_ms)
 
     def _find(self, letter: Letter) -> tuple[Source, Node]:
-        given, place = letter.input, place_of(letter, self._topology, self._counts)
+        given = letter.input
+        place = place_of(letter, self._topology, self._counts)
         if letter.obstacle:
             raise _ObstacleError(letter.obstacle)
         if letter.sink_record:
@@ -241,7 +246,9 @@ class Replayer:
         record.
         """
         assert message is not None, "it has a place"
-        app, topic, trace = self._topology.app, source.node.topic, letter.field("stacktrace")
+        app = self._topology.app
+        topic = source.node.topic
+        trace = letter.field("stacktrace")
         if name_and_version(app)[1] > 1:
             raise _ObstacleError("it does not say which version of the app wrote it")
         is_generator = step.record_function is not None and not step.passes_on
@@ -287,14 +294,19 @@ class Replayer:
         if given.value is UNSET:
             if not gets_source_value(self._sub_topology, source.topic.name, step):
                 raise _ObstacleError(f"{NOT_KEPT}: another step has been put before it")
-            raw, serde, form = letter.value, source.topic.value_serde, source.topic.name
+            raw = letter.value
+            serde = source.topic.value_serde
+            form = source.topic.name
         else:
             try:
-                raw, serde, form = given.value, kept_serde(step), "<kept>"
+                raw = given.value
+                serde = kept_serde(step)
+                form = "<kept>"
             except TypeError as error:
                 raise _ObstacleError(str(error)) from error
         if raw is None:
-            serde, form = None, "<delete>"
+            serde = None
+            form = "<delete>"
         headers: Headers = letter.headers if given.headers is UNSET else given.headers
         if source.is_repartition:
             headers = tuple(header for header in headers if header[0] not in _TRANSPORT_HEADERS)

@@ -64,7 +64,8 @@ class ResyncShare(Share):
         return {"resync": self.progress}
 
     def find_request(self, requests: Sequence[Resync]) -> None:
-        done, task = (self.progress.number, self.progress.step), self.task
+        done = (self.progress.number, self.progress.step)
+        task = self.task
         due = (request for request in requests if done < (request.number, ResyncStep.DONE))
         own = (request for request in due if request.table in task.stores and task.next_offsets)
         self.request = next(own, None)
@@ -101,7 +102,8 @@ class ResyncJob(Job[ResyncShare]):
         return [share for share in shares if share.request is not None]
 
     def need(self, share: ResyncShare) -> Need | None:
-        request, resync = share.request, self._open.get(share)
+        request = share.request
+        resync = self._open.get(share)
         if request is None or not share.task.serves(request.table):
             return None
         if resync is None or resync.is_loading:
@@ -137,13 +139,17 @@ class ResyncJob(Job[ResyncShare]):
             self._open.popitem()[1].close()
 
     def _have_all_deleted(self, request: Resync, positions: Positions) -> bool:
-        admin, app = self._links.quick_admin, self._links.app
+        admin = self._links.quick_admin
+        app = self._links.app
         return not unfinished_partitions(admin, app, request, ResyncStep.WRITING, positions)
 
     def _begin(self, share: ResyncShare) -> TaskResync:
-        task, request, admin = share.task, share.request, self._links.admin
+        task = share.task
+        request = share.request
+        admin = self._links.admin
         assert request is not None, "the share has work left"
-        reader, scratch = None, None
+        reader = None
+        scratch = None
         parts = admin.partitions([request.earlier.changelog]) if request.earlier else []
         with ExitStack() as stack:
             if parts:
@@ -172,7 +178,10 @@ class TaskResync:
     ) -> None:
         """If the request has an earlier table, `reader` reads it for the empty store `scratch`."""
         task = share.task
-        self._share, self.request, self.reader, self._scratch = share, request, reader, scratch
+        self._share = share
+        self.request = request
+        self.reader = reader
+        self._scratch = scratch
         self.close = stack.close
         stage = next(
             stage for stage in task.sub_topology.stages if stage.node.name == request.table
@@ -226,8 +235,10 @@ class TaskResync:
 
     def advance(self, is_over: IsOver) -> None:
         """Write one batch, right after a commit. Raises ProcessingError if an output refuses a row."""
-        share, rows = self._share, StoredRows(self._node, self._store)
-        number, step = share.progress.number, share.progress.step
+        share = self._share
+        rows = StoredRows(self._node, self._store)
+        number = share.progress.number
+        step = share.progress.step
         share.task.progress.needs_commit = True
         if self._emit is None:
             share.progress = ResyncProgress(number, ResyncStep.DONE)
@@ -249,7 +260,8 @@ class TaskResync:
         if scan.is_done:
             share.progress = ResyncProgress(number, ResyncStep(step + 1))
         else:
-            share.progress, self._scan = ResyncProgress(number, step, scan.cursor.head), scan
+            share.progress = ResyncProgress(number, step, scan.cursor.head)
+            self._scan = scan
 
     def _is_gone(self, rows: StoredRows, key: bytes) -> bool:
         row_key = self._node.layout.row_key_of_emitted(key)

@@ -30,8 +30,10 @@ class RowScan:
     def __init__(
         self, store: Store, cursor: RowCursor, begin: bytes = b"", end: bytes | None = None
     ) -> None:
-        self._store, self._end = store, end
-        self._head, self._count = cursor.head, cursor.count
+        self._store = store
+        self._end = end
+        self._head = cursor.head
+        self._count = cursor.count
         self.next_key = max(begin, cursor.head)
         """All keys below it have been read."""
         for key, _ in islice(store.scan(self.next_key, end), cursor.count):
@@ -49,13 +51,16 @@ class RowScan:
 
     def chunks(self, is_over: IsOver) -> Iterator[list[tuple[bytes, bytes]]]:
         """Like `batch`, in lists. The first ones are short, because rows may be large or slow."""
-        rows, count, size_bytes = self._store.scan(self.next_key, self._end), 0, 0
+        rows = self._store.scan(self.next_key, self._end)
+        count = 0
+        size_bytes = 0
         while chunk := list(islice(rows, min(count + 1, CHUNK_ROWS, BATCH_ROWS - count))):
             yield chunk
             head = chunk[-1][0][:CURSOR_BYTES]
             earlier_count = self._count if head == self._head else 0
             self._count = earlier_count + len(chunk) - bisect_left(chunk, (head, b""))
-            self._head, self.next_key = head, chunk[-1][0] + b"\0"
+            self.next_key = chunk[-1][0] + b"\0"
+            self._head = head
             count += len(chunk)
             size_bytes += sum(map(len, chain.from_iterable(chunk)))
             if count >= BATCH_ROWS or size_bytes >= BATCH_BYTES or is_over():
@@ -70,7 +75,8 @@ class StoredRows:
     """
 
     def __init__(self, node: StoreNode, store: Store) -> None:
-        self._node, self._store = node, store
+        self._node = node
+        self._store = store
         self._layout = node.layout
         self._decode = bytes if node.mirrors_topic else node.result_serde.decode
         self.time_ms = store.position().stream_time_ms

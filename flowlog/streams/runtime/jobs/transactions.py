@@ -135,7 +135,8 @@ class TransactionJob(Job[Share]):
 
     def _sample(self, share: WaitingShare) -> None:
         """Ask for the ends of the topics whose sources have come further."""
-        frontiers, now_s = share.frontiers, self._links.clock.monotonic_s()
+        frontiers = share.frontiers
+        now_s = self._links.clock.monotonic_s()
         assert frontiers is not None
         followed: Collection[str] = ()
         if not self._links.guard.role.is_live:
@@ -169,9 +170,11 @@ class TransactionJob(Job[Share]):
     # Rebuilds
 
     def _read_other_version(self, share: WaitingShare) -> None:
-        guard, frontiers = self._links.guard, share.frontiers
+        guard = self._links.guard
+        frontiers = share.frontiers
         assert frontiers is not None
-        role, versions = guard.role, guard.versions
+        role = guard.role
+        versions = guard.versions
         if role.is_live and role.drain_request in (0, self._compared_request):
             return
         if not self._barriers.may_ask():
@@ -197,7 +200,8 @@ class TransactionJob(Job[Share]):
 
     def _drain(self, share: WaitingShare, request: int) -> None:
         """Bring the views to where both versions have them at the switch."""
-        guard, frontiers = self._links.guard, share.frontiers
+        guard = self._links.guard
+        frontiers = share.frontiers
         assert frontiers is not None
         if self._compared_request != request or self._other_version is None:
             return

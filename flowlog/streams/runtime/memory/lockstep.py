@@ -191,7 +191,8 @@ class LockstepWorker:
         )
         self.counters = options.counters
         session = self.session = Session(self._app, self._transport, options, threading.Event())
-        self.topology, self.global_rows = session.topology, session.global_rows
+        self.topology = session.topology
+        self.global_rows = session.global_rows
         self._take_tasks(session)
 
     def deploy(self, topology: Topology) -> None:
@@ -285,13 +286,15 @@ class LockstepWorker:
 
         machine = self._transport.machine
         if at != "now":
-            before, machine.at = machine.at, die
+            before = machine.at
+            machine.at = die
             try:
                 with suppress(Killed):
                     self.commit()
             finally:
                 machine.at = before
-        session, self.session = self.session, None
+        session = self.session
+        self.session = None
         if session is not None:
             session.__exit__(Killed, Killed(), None)
 
@@ -340,7 +343,8 @@ class LockstepWorker:
 
     def _step(self, session: Session, *, holds_commits: bool, turns: float = inf) -> None:
         pacing = _pacing_of(session)
-        pacing.holds_commits, pacing.turns_left = holds_commits, turns
+        pacing.holds_commits = holds_commits
+        pacing.turns_left = turns
         self._clock.now_s += TICK_S
         self._transport.machine.run_background()
         session.loop.step()

@@ -41,7 +41,8 @@ class LockstepSwitch:
 
     def __init__(self, live: LockstepWorker, new: LockstepWorker, **options: Any) -> None:
         """`options`: see `RebuildOptions`."""
-        self._live, self._new = live, new
+        self._live = live
+        self._new = new
         self._pause_count = 0
         self._last_report = ""
         is_rollback = name_and_version(new.code.app) < name_and_version(live.code.app)

@@ -79,7 +79,8 @@ class MemoryWorker:
 
     def close(self, error: BaseException | None = None) -> None:
         """End the session without a commit."""
-        session, self.session = self.session, None
+        session = self.session
+        self.session = None
         if session is not None:
             error = error or Killed()
             session.__exit__(type(error), error, None)
@@ -110,5 +111,6 @@ class MemoryWorker:
     def _finish(self) -> None:
         if self.session is not None:
             self.session.release()
-            session, self.session = self.session, None
+            session = self.session
+            self.session = None
             session.__exit__(None, None, None)

@@ -118,7 +118,8 @@ def _targets(sub: SubTopology, node: Node) -> Iterator[str]:
 
 
 def _topics(topology: Topology, edges: list[Edge]) -> Iterator[GraphTopic]:
-    read, written = {edge.source for edge in edges}, {edge.target for edge in edges}
+    read = {edge.source for edge in edges}
+    written = {edge.target for edge in edges}
     repartitions = {write.topic.name for sub in topology.sub_topologies for write in sub.writes}
     ends = (end for edge in edges for end in (edge.source, edge.target))
     names = [end.removeprefix("topic:") for end in ends if end.startswith("topic:")]

@@ -78,12 +78,15 @@ class Reporter:
     def report(self, session: Session, connectors: Iterable[ConnectorStatus] = ()) -> WorkerReport:
         """The worker's report as of now. Any thread may ask."""
         reason = unready_reason(session)  # First, because it may wait for the cluster.
-        counters, standbys = session.tasks.counters, session.standbys
-        counts, graph = counters.snapshot(), self._graph(session.topology, session.flawed_views())
+        counters = session.tasks.counters
+        standbys = session.standbys
+        counts = counters.snapshot()
+        graph = self._graph(session.topology, session.flawed_views())
         topics = Counter(dict.fromkeys(session.topology.source_topics(), 0))
         for task_counts in counts.values():
             topics.update(task_counts.topics)
-        name, links = name_and_version(session.topology.app)[0], session.links
+        name = name_and_version(session.topology.app)[0]
+        links = session.links
         inactive = inactive_versions(name, links.guard.versions, links.clock.now_ms())
         return WorkerReport(
             app=session.topology.app,
@@ -137,10 +140,8 @@ def _steps(
     for name in [*filter(serves_gathering, outcomes)]:
         del outcomes[name]
     steps = [step.name for step in graph.steps]
-    busy_s, committed_s = (
-        _by_shown_step(graph, times.busy_s),
-        _by_shown_step(graph, times.committed_s),
-    )
+    busy_s = _by_shown_step(graph, times.busy_s)
+    committed_s = _by_shown_step(graph, times.committed_s)
     reports = []
     for name in dict.fromkeys([*topics, *steps, *outcomes, *busy_s]):
         record_count = outcomes[name].pop("records", 0)
@@ -165,7 +166,8 @@ def _by_shown_step(graph: Graph, seconds: dict[str, float]) -> dict[str, float]:
 
 def _calls(session: Session) -> Iterator[CallsReport]:
     """A report for each call, pause and queue."""
-    pool, now_s = session.pool, session.pool.now_s()
+    pool = session.pool
+    now_s = session.pool.now_s()
     for call, running_s in pool.running_s().items():
         yield CallsReport(call.caller.step.name, oldest_call_s=running_s)
     for step, pause in pool.pauses.copy().items():

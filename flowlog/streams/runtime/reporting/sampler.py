@@ -123,7 +123,8 @@ class Sampler:
         jitter = random.Random()  # The app may have seeded the shared one.
         last_s = time.monotonic()
         while not self._is_closed.wait(jitter.uniform(*INTERVAL_S)):
-            before_s, last_s = last_s, time.monotonic()
+            before_s = last_s
+            last_s = time.monotonic()
             self._times.add(
                 sys._current_frames().get(self._watched), self._session, last_s - before_s
             )

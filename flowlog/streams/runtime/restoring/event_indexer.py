@@ -57,7 +57,9 @@ class EventIndexer:
         open_store: Callable[[str, int], Store],
         tasks: Callable[[], Iterable[QueriedTask]],
     ) -> None:
-        self._logs, self._open_store, self._tasks = logs, open_store, tasks
+        self._logs = logs
+        self._open_store = open_store
+        self._tasks = tasks
         self._indexes: dict[Partition, _OpenIndex] = {}
         self._reader = BoundedReader(logs, {})
         self._is_stopping = False
@@ -107,7 +109,8 @@ class EventIndexer:
         reader = self._reader
         self._begin_reads(self._follow_tasks())
         while reader.left and not self._is_stopping:
-            reading, batches = list(reader.left), reader.poll().batches
+            reading = list(reader.left)
+            batches = reader.poll().batches
             for part in reading:
                 messages = batches.get((part.topic, part.number), ())
                 if messages or part not in reader.left:
@@ -140,12 +143,14 @@ class EventIndexer:
             if last is not None and not held.start <= last.offset < held.end:
                 index.store.clear()
                 last = None
-            index.task_offset, index.expected = offsets[part], last
+            index.task_offset = offsets[part]
+            index.expected = last
             self._reader.add({part: OffsetRange(last.offset, held.end) if last else held})
 
     def _add(self, part: Partition, messages: Sequence[Any]) -> None:
         index = self._indexes[part]
-        expected, index.expected = index.expected, None
+        expected = index.expected
+        index.expected = None
         if expected is not None and not (messages and LastEvent.of(messages[0]) == expected):
             log.info("%s is not the log that was indexed, so its index is built again", part)
             index.store.clear()

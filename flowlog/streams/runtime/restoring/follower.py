@@ -62,7 +62,8 @@ class Follower:
 
     def __init__(self, item: StoreToRestore, stream_time_ms: int) -> None:
         """`stream_time_ms`: the task's stream time at its last commit."""
-        self.item, self.store = item, item.store
+        self.item = item
+        self.store = item.store
         self.needs_start = True
         self.is_complete = False
         """Whether it has caught up once; until then its rows are of no single commit."""
@@ -85,7 +86,9 @@ class Follower:
         Raises:
             StateError: the changelog has lost records that the store needs.
         """
-        store, part, make_form = self.store, self.item.changelog, self.item.node.layout.log_form
+        store = self.store
+        part = self.item.changelog
+        make_form = self.item.node.layout.log_form
         position = store.position()
         first = start_in(last_commit, position.changelog_id, part.number) if last_commit else 0
         self._renew(held, now_ms)
@@ -101,12 +104,14 @@ class Follower:
             self._refuse_gap(held.start)
         self._is_searching = bool(position.logged_number) and held.start <= position.logged_offset
         self.next_offset = position.logged_offset if self._is_searching else max(offset, held.start)
-        self.end_offset, self.first_offset = held.end, first
+        self.end_offset = held.end
+        self.first_offset = first
         is_from_start = not (self.next_offset or position.inputs or self.item.accepts_gap)
         self._restoring = Restoring(
             self.item.node, store, self._stream_time_ms, is_from_start=is_from_start
         )
-        self.needs_start, self._waiting = False, []
+        self.needs_start = False
+        self._waiting = []
         if self.next_offset >= held.end:
             self.take([], held.end, now_ms)
 
@@ -163,7 +168,8 @@ class Follower:
         )
         if first is None or (link := link_in(first)).previous == number:
             return True
-        before, self._doubted = self._doubted, (first.offset(), link.number)
+        before = self._doubted
+        self._doubted = (first.offset(), link.number)
         return before == self._doubted
 
     def _after_last_commit(self, records: Sequence[Any]) -> Sequence[Any]:
@@ -173,18 +179,22 @@ class Follower:
                 record.key() == INPUTS_KEY
                 and link_in(record).number == self._restoring.logged_number
             ):
-                self._is_searching, self._restoring.logged_offset = False, record.offset()
+                self._restoring.logged_offset = record.offset()
+                self._is_searching = False
                 return records[index + 1 :]
         return ()
 
     def _apply(self, records: Sequence[Any], *, is_at_end: bool) -> int:
         """Write the whole commits. A compacted part has no commits, so it cannot wait for their ends."""
-        restoring, waiting, count = self._restoring, self._waiting, 0
+        restoring = self._restoring
+        waiting = self._waiting
+        count = 0
         waiting += records
         for index in reversed(range(len(waiting) - len(records), len(waiting))):
             if (last := waiting[index]).key() == INPUTS_KEY:
                 restoring.logged_number = link_in(last).number
-                restoring.logged_offset, count = last.offset(), index + 1
+                restoring.logged_offset = last.offset()
+                count = index + 1
                 break
         if is_at_end or not restoring.logged_number or len(waiting) > WAITING_RECORDS_MAX:
             count = len(waiting)
@@ -202,11 +212,13 @@ class Follower:
             self.store.write((), structs.replace(position, current_ms=now_ms))
 
     def _start_over(self, reason: str, now_ms: int, level: int = logging.INFO) -> None:
-        position, name = self.store.position(), self.item.node.name
+        position = self.store.position()
+        name = self.item.node.name
         if position.changelog_offset or position.inputs:
             message = "table %s, partition %d: the local state %s; restoring it from scratch"
             log.log(level, message, name, self.item.changelog.number, reason)
-        self.is_complete, self.needs_start = False, True
+        self.is_complete = False
+        self.needs_start = True
         start_over(self.store, now_ms)
 
     def _refuse_gap(self, start_offset: int) -> None:

@@ -60,7 +60,8 @@ class GlobalHistory:
 
         Compaction removes a row only once the row that replaces it is past the topic's lag.
         """
-        gaps, end_offset = self._gaps.pop(part.number, []), self._next_offsets.get(part.number, 0)
+        gaps = self._gaps.pop(part.number, [])
+        end_offset = self._next_offsets.get(part.number, 0)
         sample = gaps[:: 1 + len(gaps) // _CHECKED_GAPS]
         policy = admin.topic_settings(part.topic).get("cleanup.policy", "") if gaps else ""
         if "delete" in policy and admin.offset_ranges([part])[part].start > 0:
@@ -75,7 +76,8 @@ class GlobalHistory:
 
     def add(self, key: bytes, value: bytes | None, message: Any) -> None:
         """Add a record. Of two versions with the same time, the later one counts."""
-        number, offset = message.partition(), message.offset()
+        number = message.partition()
+        offset = message.offset()
         if offset > (expected := self._next_offsets.get(number, 0)):
             self._gaps.setdefault(number, []).append(expected)
         self._next_offsets[number] = offset + 1
@@ -135,7 +137,9 @@ class DecodedRows(Mapping[Any, Any]):
     """
 
     def __init__(self, rows: Mapping[bytes, bytes], keys: Serde[Any], values: Serde[Any]) -> None:
-        self._rows, self._keys, self._values = rows, keys, values
+        self._rows = rows
+        self._keys = keys
+        self._values = values
 
     def __deepcopy__(self, memo: object) -> DecodedRows:
         return self

@@ -65,10 +65,14 @@ class GlobalRows:
 
         If the table has a history, the function may be given a time, and `...` for all keys.
         """
-        keys, values = table.key_serde, table.value_serde
+        keys = table.key_serde
+        values = table.value_serde
         assert keys is not None, table.name
         assert values is not None, table.name
-        rows, histories, name, decode = self._rows, self.histories, table.name, values.decode
+        rows = self._rows
+        histories = self.histories
+        name = table.name
+        decode = values.decode
         missed = self._missed[name]
 
         def value_of(key: Any, time_ms: int | None = None) -> Any:
@@ -90,10 +94,13 @@ class GlobalRows:
         self, table: str, messages: Iterable[Any], is_newest: Callable[[Any], bool] | None = None
     ) -> None:
         """Apply messages from a table's topic. `is_newest`: whether one replaces its key's row."""
-        rows, topic, history = self._rows[table], self._topics[table], self.histories.get(table)
+        rows = self._rows[table]
+        topic = self._topics[table]
+        history = self.histories.get(table)
         is_rewritten = rewriter_of(topic.key_serde) or rewriter_of(topic.value_serde)
         for message in messages:
-            key, value = message.key(), message.value()
+            key = message.key()
+            value = message.value()
             if is_rewritten and key is not None:
                 key, value = _plain_row(topic, key, value)
             if key is None:
@@ -126,7 +133,8 @@ def _plain_row(
 
     As in any global table, a bad value fails the steps that look it up, and a bad key is never found.
     """
-    plain_key, plain_value = rewriter_of(topic.key_serde), rewriter_of(topic.value_serde)
+    plain_key = rewriter_of(topic.key_serde)
+    plain_value = rewriter_of(topic.value_serde)
     row_key = None
     try:
         row_key = plain_key(key) if plain_key else key
@@ -154,7 +162,8 @@ class _Newest:
 
     def takes(self, message: Any) -> bool:
         """Whether the message replaces the key's row."""
-        topic, key = message.topic(), message.key()
+        topic = message.topic()
+        key = message.key()
         if key is None:
             return False
         new = message.partition(), message.timestamp()[1]
@@ -178,13 +187,16 @@ class _Continuity:
     """
 
     def __init__(self, clock: Clock, last_error_s: Callable[[], float]) -> None:
-        self._clock, self._last_error_s = clock, last_error_s
-        self._error_s, self._polled_ms = last_error_s(), clock.now_ms()
+        self._clock = clock
+        self._last_error_s = last_error_s
+        self._error_s = last_error_s()
+        self._polled_ms = clock.now_ms()
         self._next_offsets: dict[TopicPart, int] = {}
 
     def doubt(self, polled: Polled) -> str:
         """The reason not to apply this poll; "" if there is none."""
-        before_ms, self._polled_ms = self._polled_ms, self._clock.now_ms()
+        before_ms = self._polled_ms
+        self._polled_ms = self._clock.now_ms()
         if self._polled_ms - before_ms > STALE_AFTER_MS:
             return "the worker was paused for so long that compaction may have removed deletes"
         for part, batch in polled.batches.items():
@@ -212,8 +224,10 @@ class GlobalReader:
         last_error_s: Callable[[], float],
     ) -> None:
         """`last_error_s`: see `GroupInput`."""
-        self._transport, self._last_error_s = transport, last_error_s
-        self._admin, self._quick_admin = admin, quick_admin
+        self._transport = transport
+        self._last_error_s = last_error_s
+        self._admin = admin
+        self._quick_admin = quick_admin
         self._reached: dict[Partition, int] = {}
         """How far it has read each partition of the tables that have a history."""
         self._has_read = threading.Event()
@@ -299,7 +313,8 @@ class GlobalReader:
         """
         names = {table.topic.name: table.name for table in self._rows.tables}
         continuity = _Continuity(self._transport.clock, self._last_error_s)
-        topics, clock = self._admin.describe_topics(names), self._transport.clock
+        topics = self._admin.describe_topics(names)
+        clock = self._transport.clock
         parts = [
             Partition(name, number)
             for name, identity in topics.items()
@@ -331,7 +346,9 @@ class GlobalReader:
                     for partition in reached:
                         rows.histories[names[partition.topic]].check_topic(self._admin, partition)
                     self._rows.become(rows)
-                    rows, newest, self._reached = self._rows, _Newest(topics), reached
+                    rows = self._rows
+                    newest = _Newest(topics)
+                    self._reached = reached
                     most_versions = 2 * rows.version_count + RELOAD_VERSIONS
                     self._loaded.set()
                 self._has_read.set()
@@ -366,7 +383,8 @@ class GlobalReader:
             log.debug("cannot check the topics of global tables: %s", error)
             return False
         for table in self._rows.tables:
-            before, after = topics.get(table.topic.name), now.get(table.topic.name)
+            before = topics.get(table.topic.name)
+            after = now.get(table.topic.name)
             if after is None and before is not None:
                 log.warning("global table %s is empty: its topic was deleted", table.name)
             elif after != before:

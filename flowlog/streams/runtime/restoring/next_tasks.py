@@ -25,7 +25,9 @@ class NextTasks:
     """
 
     def __init__(self, topology: Topology, counts: Mapping[str, int], member: GroupInput) -> None:
-        self._topology, self._counts, self._assign = topology, counts, ASSIGNORS[member.assignor]
+        self._topology = topology
+        self._counts = counts
+        self._assign = ASSIGNORS[member.assignor]
         if member.from_the_end:
             self._assign = partial(by_range.assign, from_the_end=member.from_the_end)
         self._ids = {name: UUID(int=number) for number, name in enumerate(topology.source_topics())}
@@ -63,5 +65,6 @@ class NextTasks:
         )
 
     def _tasks(self, parts: Collection[Partition]) -> set[TaskId]:
-        names, sub_topology_of = list(self._ids), self._topology.sub_topology_of
+        names = list(self._ids)
+        sub_topology_of = self._topology.sub_topology_of
         return {TaskId(sub_topology_of(names[id_.int]).number, number) for id_, number in parts}

@@ -224,7 +224,8 @@ class Restorer:
         """
         reading = {restore.job for restore in running.values() if restore.reads_store}
         for part, restore in running.items():
-            records, stable_offset = polled.batches.get(part, []), polled.ends.get(part)
+            records = polled.batches.get(part, [])
+            stable_offset = polled.ends.get(part)
             if records and restore.job not in reading:
                 restore.maybe_begin_load(records)
             if records or stable_offset is not None:
@@ -246,7 +247,8 @@ class _Running:
     """One store's restore in progress. It ends where the changelog ended at its start."""
 
     def __init__(self, job: RestoreJob, store: StoreToRestore) -> None:
-        self.job, self.part = job, store.changelog
+        self.job = job
+        self.part = store.changelog
         self.follower = Follower(store, job.times_ms.get(store.node.name, job.stream_time_ms))
         self.reads_store = store.node.layout.log_form is not None
         self._may_load = True
@@ -273,7 +275,8 @@ class _Running:
         """
         end = self.follower.end_offset
         if max(records[-1].offset() + 1 if records else 0, stable_offset or 0) >= end:
-            records, stable_offset = [record for record in records if record.offset() < end], end
+            records = [record for record in records if record.offset() < end]
+            stable_offset = end
         self.job.restored_count += self.follower.take(records, stable_offset, now_ms)
         if stable_offset is not None and self.remaining and not self.follower.needs_start:
             log.warning(

@@ -88,7 +88,8 @@ class Standbys:
         self._member_id = member_id
         self._is_running = is_running
         self._next_tasks = next_tasks
-        self._last_error_s, self._checked_error_s = last_error_s, last_error_s()
+        self._last_error_s = last_error_s
+        self._checked_error_s = last_error_s()
         self._lock = threading.Lock()
         self._standbys: dict[tuple[str, int], _Standby] = {}
         self._by_changelog: dict[TopicPart, tuple[str, int]] = {}
@@ -108,7 +109,8 @@ class Standbys:
     def expect(self, tasks: Collection[TaskId]) -> None:
         """Keep standbys of these tasks too, in place of the last ones: they are about to come."""
         if self._expected != frozenset(tasks):
-            self._expected, self._next_poll_s = frozenset(tasks), -inf
+            self._expected = frozenset(tasks)
+            self._next_poll_s = -inf
             self.start()
 
     @property
@@ -195,7 +197,8 @@ class Standbys:
         except FlowlogError as error:
             log.debug("cannot read the group's committed offsets: %s", error)
             return
-        inherited, expected = self._inherited(positions), self._expected
+        inherited = self._inherited(positions)
+        expected = self._expected
         if inherited is None and not expected:
             return
         tasks = {*(inherited or ()), *expected}
@@ -285,14 +288,16 @@ class Standbys:
 
     def _watch(self) -> None:
         """Compare the standbys with their changelogs, as they may get no record that shows a change."""
-        error_s, asked_ms = self._last_error_s(), self._clock.now_ms()
+        error_s = self._last_error_s()
+        asked_ms = self._clock.now_ms()
         try:
             parts = list(self.offsets())
             ranges = self._admin.offset_ranges(parts) if parts else {}
         except FlowlogError as error:
             log.debug("cannot read the offsets of the changelogs: %s", error)
             return
-        was_away, self._checked_error_s = error_s != self._checked_error_s, error_s
+        was_away = error_s != self._checked_error_s
+        self._checked_error_s = error_s
         with self._lock:
             for part, follower in self._followers().items():
                 follower.needs_start |= was_away
@@ -313,7 +318,8 @@ class Standbys:
             last = yield from last_commits(self._admin, ranges, lambda _: self._is_closed)
         except FlowlogError as error:
             log.debug("cannot read the offsets of the changelogs: %s", error)
-            ranges, last = {}, {}
+            ranges = {}
+            last = {}
             yield POLL_S
         with self._lock:
             for part, follower in self._followers().items():
@@ -350,7 +356,8 @@ class Standbys:
     def _apply(self, polled: Polled) -> None:
         with self._lock:
             for part, follower in self._followers().items():
-                records, end = polled.batches.get(part, []), polled.ends.get(part)
+                records = polled.batches.get(part, [])
+                end = polled.ends.get(part)
                 if records or end is not None or follower.store.indexes:
                     with self._unless_damaged(part):
                         follower.take(records, end, self._clock.now_ms())

@@ -51,7 +51,8 @@ class _NumberedCauses:
     """The causes of the records that one step writes to its repartition topic."""
 
     def __init__(self, writer: Node) -> None:
-        self._writer, self._events = writer, EventCauses(writer)
+        self._writer = writer
+        self._events = EventCauses(writer)
         self._emits_one = emits_one(writer)
         self.counts: dict[Hashable, int] = {}
 

@@ -103,9 +103,12 @@ class CrashTrail:
 
     def run_batch(self, run: Callable[[Sequence[Any]], None], messages: Sequence[Any]) -> None:
         """Call `run` with these messages of one partition."""
-        first, last = messages[0], messages[-1]
+        first = messages[0]
+        last = messages[-1]
         if isinstance(first, RoutedMessage) and isinstance(last, RoutedMessage):
-            first, last = first.routed_copy, last.routed_copy  # The originals share no partition.
+            # The originals share no partition.
+            first = first.routed_copy
+            last = last.routed_copy
         records = _Records(first.topic(), first.partition(), first.offset(), last.offset())
         self.batches_left = max(0, self.batches_left - 1)
         if self._suspects is not None and self._suspects[:2] == records[:2]:

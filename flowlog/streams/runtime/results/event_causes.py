@@ -43,7 +43,8 @@ class EventCauses:
 
         `is_for_topic`: for a repartition topic, behind which no id has ever gone by the command.
         """
-        topic, headers = message.topic(), dict(message.headers() or ())
+        topic = message.topic()
+        headers = dict(message.headers() or ())
         is_event = records.VERSION in headers and (
             topic in self._commands or is_outbox_topic(topic)
         )
@@ -57,7 +58,9 @@ class EventCauses:
         return _carried(headers) if is_outbox_topic(topic) else self._command_of(message, headers)
 
     def _command_of(self, message: Any, headers: Mapping[str, Any]) -> Cause:
-        topic, partition, offset = message.topic(), message.partition(), message.offset()
+        topic = message.topic()
+        partition = message.partition()
+        offset = message.offset()
         if topic != self._commands[topic]:
             offset = int(headers.get(records.COMMAND_OFFSET) or -1)
             if offset < 0 and (place := headers.get(records.SENT_TO)):

@@ -135,7 +135,8 @@ class Failures:
             return
         source = message
         if step and isinstance(given, Given) and (readable := readable_row(step, given, message)):
-            row, message = readable, None
+            row = readable
+            message = None
         text = self._describe(error, step, message, row[0] if row else None)
         log.debug("%s", text, exc_info=error)
         name = "?" if step is None else step.name
@@ -248,12 +249,18 @@ def dead_letter(
         "step": step,
     }
     if message is None:
-        key, value, timestamp_ms, headers = row[0], _encoded(row[1], serde), row[2], []
+        key = row[0]
+        value = _encoded(row[1], serde)
+        timestamp_ms = row[2]
+        headers = []
     else:
-        key, value, timestamp_ms = message.key(), message.value(), message.timestamp()[1]
+        key = message.key()
+        value = message.value()
+        timestamp_ms = message.timestamp()[1]
         headers = [header for header in message.headers() or () if header[0] != PREFIX + "omitted"]
         fields["topic"] = message.topic()
-        fields["partition"], fields["offset"] = str(message.partition()), str(message.offset())
+        fields["partition"] = str(message.partition())
+        fields["offset"] = str(message.offset())
     fields["timestamp"] = str(timestamp_ms)
     headers += [(PREFIX + name, excerpt(text).encode()) for name, text in fields.items()]
     headers.append((INPUT_HEADER, msgspec.json.encode(kept)))
@@ -271,10 +278,14 @@ def _report(
 ) -> ErrorReport:
     topic = partition = offset = key = value = None
     if message is not None:
-        topic, partition, offset = message.topic(), message.partition(), message.offset()
-        key, value = message.key(), message.value()
+        topic = message.topic()
+        partition = message.partition()
+        offset = message.offset()
+        key = message.key()
+        value = message.value()
     elif row:
-        key, value = row[0], _encoded(row[1], serde)
+        key = row[0]
+        value = _encoded(row[1], serde)
     return ErrorReport(
         at_ms=time.time_ns() // 1_000_000,
         step=step,

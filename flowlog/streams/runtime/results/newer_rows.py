@@ -26,7 +26,8 @@ class NewerRows:
 
     def __init__(self, topology: Topology, tally: Tally, warned: set[str]) -> None:
         """`warned`: the steps, shared by the worker's tasks."""
-        self._steps, self._warned = tally.steps, warned
+        self._steps = tally.steps
+        self._warned = warned
         self._loaded = {
             connector.topic.name for connector in topology.connectors if connector.kind == "source"
         }

@@ -108,7 +108,8 @@ class Outputs:
 
     def add_header(self, topic: str, header: tuple[str, bytes], end: int | None = None) -> None:
         """Append a header to those of a topic's rows that wait to be sent, up to the index `end`."""
-        rows, only = self._rows.get(topic, []), [header]
+        rows = self._rows.get(topic, [])
+        only = [header]
         rows[:end] = [
             (key, value, time_ms, [*headers, header] if headers else only, message)
             for key, value, time_ms, headers, message in rows[:end]
@@ -160,7 +161,8 @@ class Outputs:
             change(topic, rows)
 
     def _send_parcel(self, sender: Sender, parcels: ParcelWriter) -> list[tuple[str, Refused]]:
-        is_due, self._is_commit_next = self._is_commit_next or not parcels.has_transactions, False
+        is_due = self._is_commit_next or not parcels.has_transactions
+        self._is_commit_next = False
         by_channel = {name: rows for name in parcels.channels if (rows := self._rows.get(name))}
         if not (is_due and (by_channel or parcels.offsets)):
             return []

@@ -68,7 +68,8 @@ class ParcelWriter:
         self.topic = next(iter(self.channels.values())).carrier.name
         self.has_transactions = has_transactions
         """Without them, a crash could cut a parcel short. So each part is a parcel of its own then."""
-        self._key, self._topic_ids = writer.encode(), topic_ids
+        self._key = writer.encode()
+        self._topic_ids = topic_ids
         self._part_bytes = PART_BYTES
         self.sources: dict[str, tuple[str, int]] = {}
         """By channel, the topic and the partition of its rows, if those may have positions."""

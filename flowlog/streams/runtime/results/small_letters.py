@@ -16,7 +16,8 @@ from flowlog.streams.ports import OutRow, Refused
 from flowlog.streams.stored.dead_letters import INPUT_HEADER, PREFIX, StepInput
 
 _OMITTED: Final = PREFIX + "omitted"
-_VALUE, _DETAILS = b"value", b"details"
+_VALUE = b"value"
+_DETAILS = b"details"
 _SHORT_BYTES: Final = 300
 
 

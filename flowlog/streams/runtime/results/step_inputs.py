@@ -118,7 +118,8 @@ class StepInputs:
             own_bytes = len((value if message is None else message.value()) or b"")
             if len(value or b"") + own_bytes > VALUES_MAX_BYTES:
                 return replace(kept, obstacle=f"{NOT_KEPT}: it is too large")
-        key, headers = given.key, given.headers
+        key = given.key
+        headers = given.headers
         if message is not None:
             if (ids := self.ids.get(step)) and ids.is_numbered:
                 kept = replace(kept, id=ids.id_of(message, key, ids.latest_number))

@@ -45,7 +45,8 @@ class Unreported:
         self.stores = [store for store in stores if store.failing_steps]
         self.commit = 1
         self._by_step = {step: store for store in self.stores for step in store.failing_steps}
-        self._operator_of, self._failures = operator_of, failures
+        self._operator_of = operator_of
+        self._failures = failures
 
     @property
     def oldest_commit(self) -> int:
@@ -59,7 +60,9 @@ class Unreported:
         if step not in self._by_step or given.key is None:
             return False
         if step.carries_rows:
-            row, identity, count = given.raw, given.key, 1
+            row = given.raw
+            identity = given.key
+            count = 1
         else:
             _, row, identity, count = given.value or CHANGES.decode(given.raw or b"")
         if row is None or len(row) + 2 * len(identity) > FAILURE_MAX_BYTES:

@@ -41,7 +41,8 @@ def read_batches(
     if request.partition is not None and request.partition not in range(partition_count):
         raise ConfigError(f"table {table} has no partition {request.partition}")
     limit = max(ROWS_MIN, ROWS_OF_ALL // partition_count)
-    query, batches = Query(table, begin=request.begin, limit=limit, filtered=request.read), []
+    query = Query(table, begin=request.begin, limit=limit, filtered=request.read)
+    batches = []
     since_ms = 0
     for partition in range(partition_count) if request.partition is None else [request.partition]:
         page = tables.read_partition(query, partition, ReadOptions())

@@ -44,17 +44,21 @@ class HistoryAnswers:
             raise ConfigError(
                 f"table {table.name} is not an aggregate, so it has only its latest rows"
             )
-        self._worker, self._tables, self._node = worker, tables, node
+        self._worker = worker
+        self._tables = tables
+        self._node = node
         self._history = EventHistory(
             node, worker.admin, lambda: worker.partition_count(tables.node(node.name)[0])
         )
 
     def events(self, key: bytes, after: str | None, limit: int) -> dict[str, Any]:
         """A page of the key's events."""
-        last, serde = _version("after", after) or 0, self._node.model.events.serde()
+        last = _version("after", after) or 0
+        serde = self._node.model.events.serde()
         entries: list[dict[str, Any]] = []
         answer = {**key_field(self._node.state_key_serde, key), "entries": entries, "next": None}
-        history, size_bytes = self._history.entries(key, self._tables, after=last), 0
+        history = self._history.entries(key, self._tables, after=last)
+        size_bytes = 0
         with self._explaining(), closing(history):
             for stored in history:
                 if len(entries) == limit or size_bytes > PAGE_BYTES:
@@ -62,10 +66,8 @@ class HistoryAnswers:
                 event = serde.encode(stored.event)
                 entry = {name: getattr(stored, name) for name in _ENTRY_FIELDS}
                 entries.append(entry | value_field("value", serde, event))
-                last, size_bytes = (
-                    stored.version,
-                    size_bytes + len(event) + len(str(stored.metadata)),
-                )
+                last = stored.version
+                size_bytes = size_bytes + len(event) + len(str(stored.metadata))
         return answer
 
     def state(self, key: bytes, version: str | None, at: str | None) -> dict[str, Any]:

@@ -63,7 +63,8 @@ class QueryParameters:
 
     def times(self, node: StoreNode, now_ms: int) -> tuple[int, int]:
         """The requested time range for windows."""
-        since, until = self._texts.get("since"), self._texts.get("until")
+        since = self._texts.get("since")
+        until = self._texts.get("until")
         if (since is not None or until is not None) and not window_of(node):
             self.warnings.append(f"table {node.name} has no windows: since and until are ignored")
         return time_span(since, until, now_ms)

@@ -115,8 +115,11 @@ def build_asgi(
     worker: ServedWorker, tables: RoutedTables, events: ChangeEvents | None = None
 ) -> Starlette:
     """The worker's ASGI application."""
-    routes, status = TableRoutes(worker, tables, events), StatusRoutes(worker)
-    of_app, of_table, of_events = status.app_rule, routes.table_rule, routes.events_rule
+    routes = TableRoutes(worker, tables, events)
+    status = StatusRoutes(worker)
+    of_app = status.app_rule
+    of_table = routes.table_rule
+    of_events = routes.events_rule
     return Starlette(
         routes=[  # They are tried in this order, so the busiest comes first.
             GatedRoute(PATH, routes.serve_forwarded, filtered, ["POST"]),

@@ -54,7 +54,8 @@ class HttpServer:
         self._server = WebServer(
             address, access=settings.http, logins=ClusterLogins.if_configured(settings)
         )
-        host, port = self._server.host, self._server.port
+        host = self._server.host
+        port = self._server.port
         if host in ANY_ADDRESS:
             host = _own_host(settings.addresses()) or host
         self.url = f"{settings.http.scheme}://{Address(host, port)}"

@@ -43,7 +43,8 @@ def row_entry(node: StoreNode, row: Row) -> dict[str, Any]:
 def take_rows(scan: Rows, limit: int) -> tuple[list[tuple[int, Row]], str | None]:
     """The next rows with their partitions, and a cursor if there are more."""
     rows: list[tuple[int, Row]] = []
-    size_bytes, last = 0, scan.last or Cursor(b"", -1)
+    size_bytes = 0
+    last = scan.last or Cursor(b"", -1)
     for row in scan:
         if len(rows) == limit or size_bytes > ANSWER_BYTES:
             return rows, scan.to_hand_out(last)

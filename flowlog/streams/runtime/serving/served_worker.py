@@ -91,7 +91,9 @@ class ServedWorker:
 
         Blocks while it asks the cluster; raises ClientError.
         """
-        cluster, app, now_ms = self._quick_cluster, self.topology.app, self.now_ms()
+        cluster = self._quick_cluster
+        app = self.topology.app
+        now_ms = self.now_ms()
         lags = {
             lag.partition: lag for lag in group_lag(cluster, app, now_ms=now_ms, read_timeout_s=1.0)
         }

@@ -170,7 +170,8 @@ class TableRoutes:
         return await self._client_threads.run(lambda: refusing(handle, request))
 
     def _events_page(self, request: Request) -> Response:
-        node, parameters = self._table(request), QueryParameters(request, ["after", "limit"])
+        node = self._table(request)
+        parameters = QueryParameters(request, ["after", "limit"])
         key = key_in_path(request, node, 5)
         answer = self._history_of(node).events(key, parameters.text("after"), parameters.limit())
         return json_answer(
@@ -178,7 +179,8 @@ class TableRoutes:
         )
 
     def _earlier_state(self, request: Request) -> Response:
-        node, parameters = self._table(request), QueryParameters(request, ["version", "at"])
+        node = self._table(request)
+        parameters = QueryParameters(request, ["version", "at"])
         key = key_in_path(request, node, 5)
         answer = self._history_of(node).state(
             key, parameters.text("version"), parameters.text("at")
@@ -189,10 +191,8 @@ class TableRoutes:
 
     def _changes(self, request: Request) -> Response:
         assert self._events is not None
-        node, snapshot = (
-            self._table(request),
-            QueryParameters(request, ["snapshot"]).flag("snapshot"),
-        )
+        node = self._table(request)
+        snapshot = QueryParameters(request, ["snapshot"]).flag("snapshot")
         last_id = request.headers.get("last-event-id", "")
         try:
             events = self._events.open(node, snapshot=snapshot, last_id=last_id)
@@ -210,10 +210,8 @@ class TableRoutes:
             parameters.key_bytes("from_key"),
             parameters.key_bytes("to_key"),
         )
-        limit, count = (
-            parameters.limit(),
-            self._worker.partition_count(self._tables.node(node.name)[0]),
-        )
+        limit = parameters.limit()
+        count = self._worker.partition_count(self._tables.node(node.name)[0])
         query = msgspec.structs.replace(
             query,
             since_ms=since_ms,
@@ -245,7 +243,8 @@ class TableRoutes:
         return await self._read(request, follow, has_cursors=False)
 
     def _find(self, request: Request) -> Response:
-        node, parameters = self._table(request), QueryParameters(request, INDEX_PARAMETERS, "value")
+        node = self._table(request)
+        parameters = QueryParameters(request, INDEX_PARAMETERS, "value")
         since_ms, until_ms = parameters.times(node, self._worker.now_ms())
         bounds = parameters.text("from_value"), parameters.text("to_value")
         query = msgspec.structs.replace(
@@ -261,10 +260,8 @@ class TableRoutes:
         return json_answer(entries_answer(node, scan, parameters))
 
     def _top(self, request: Request, *, follows: bool = False) -> Response:
-        node, parameters = (
-            self._table(request),
-            QueryParameters(request, RANKING_PARAMETERS, "group"),
-        )
+        node = self._table(request)
+        parameters = QueryParameters(request, RANKING_PARAMETERS, "group")
         name = request.path_params["ranking"]
         read = ranking_reader(self._tables, node, name, parameters.repeated, parameters.text("at"))
 

@@ -48,7 +48,8 @@ async def wait_for_client(worker: ServedWorker, tables: LocalTables, request: Re
     if asked.app != worker.topology.app:
         return Response(f"this is a worker of {worker.topology.app}, not {asked.app}", 503)
     try:
-        write, table = write_of(asked.token), request.path_params["table"]
+        write = write_of(asked.token)
+        table = request.path_params["table"]
         await result_of(tables.await_write(write, table, asked.keys, asked.wait_s))
     except WaitTimeoutError as error:
         return json_answer(WaitAnswer(error.waits_for))

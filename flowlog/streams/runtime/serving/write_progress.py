@@ -64,8 +64,12 @@ class _SharedRequest[K: Hashable, V]:
     def maybe_send(self, on_answer: Callable[[], None]) -> None:
         if self.is_under_way or time.monotonic() < self.due_s:
             return
-        keys, answer = self._keys, self._answer
-        self._keys, self._answer, self.due_s, self.is_under_way = set(), new_future(), inf, True
+        keys = self._keys
+        answer = self._answer
+        self._answer = new_future()
+        self._keys = set()
+        self.due_s = inf
+        self.is_under_way = True
 
         def pass_on(sent: Future[Mapping[K, V]]) -> None:
             if (error := sent.exception()) is None:
@@ -83,7 +87,8 @@ class WriteProgress:
 
     def __init__(self, session: Session, tables: QueryService) -> None:
         self.session = session
-        self._links, self._tables = session.links, tables
+        self._links = session.links
+        self._tables = tables
         self._admin = session.links.quick_admin
         self._ways = Ways(session.topology)
         self._ends = self._shared(self._admin.end_offsets)
@@ -111,7 +116,8 @@ class WriteProgress:
             ConfigError: the write is not in this cluster, or has no way to the table.
             ClientError: the cluster refuses a request.
         """
-        topology, counts = self._ways.topology, self._links.topics.counts
+        topology = self._ways.topology
+        counts = self._links.topics.counts
         while write.partition >= counts.get(write.topic, 0) and pattern_of(topology, write.topic):
             yield f"the workers to find partition {write.partition} of topic {write.topic}"
         [first], *rounds = self._ways.find(write.topic, table)
@@ -133,7 +139,8 @@ class WriteProgress:
             self._shown[read] = max(write.offset, self._shown.get(read, -1))
 
     def _check_origin(self, write: Write) -> None:
-        topics, part = self._links.topics, Partition(write.topic, write.partition)
+        topics = self._links.topics
+        part = Partition(write.topic, write.partition)
         own_checksum = checksum_of(topics.ids.get(write.topic, ""))
         if own_checksum and write.topic_checksum not in ("", own_checksum):
             raise foreign_write_error(write, f"topic {write.topic} has another id")
@@ -143,12 +150,14 @@ class WriteProgress:
     def _pass_write(self, hop: Hop, write: Write, table: str) -> Iterator[str]:
         """Wait for the commit of the write itself."""
         part = Partition(write.topic, write.partition)
-        end, check_s = write.offset + 1, time.monotonic() + END_CHECK_S
+        end = write.offset + 1
+        check_s = time.monotonic() + END_CHECK_S
         if write.offset < 0:
             end = (yield from self._answer(self._ends, [part]))[part]
         for missing in self._pass(hop, {part: end}, table):
             if time.monotonic() >= check_s:
-                check_s, ends = inf, (yield from self._answer(self._ends, [part], missing))
+                check_s = inf
+                ends = yield from self._answer(self._ends, [part], missing)
                 if ends[part] < end:
                     raise foreign_write_error(write, f"{part} ends at offset {ends[part]}")
             yield missing
@@ -172,7 +181,8 @@ class WriteProgress:
 
     def _pass(self, hop: Hop, ends: Mapping[Partition, int], table: str) -> Iterator[str]:
         """Wait until a hop's tasks have committed these offsets, and have written the table."""
-        started_s, missing = time.monotonic(), ""
+        started_s = time.monotonic()
+        missing = ""
         left = [part for part, end in ends.items() if end]
         fetched: Mapping[Partition, _Commit] = {}
         while left:
@@ -201,7 +211,9 @@ class WriteProgress:
         assert commit.position is not None
         if (request := self._pages.get((table, part.number))) is None:
             request = self._pages[table, part.number] = self._shared(partial(self._read, table))
-        started_s, missing, pause_s = time.monotonic(), "", 0.0
+        started_s = time.monotonic()
+        missing = ""
+        pause_s = 0.0
         while True:
             pages = yield from self._answer(request, [part.number], missing, pause_s)
             page = pages[part.number]
@@ -249,7 +261,8 @@ class WriteProgress:
         return commits
 
     def _read(self, table: str, partitions: Collection[int]) -> dict[int, Page]:
-        query, options = key_query(table, b""), ReadOptions(wait_s=0)
+        query = key_query(table, b"")
+        options = ReadOptions(wait_s=0)
         return {
             number: self._tables.read_partition(query, number, options) for number in partitions
         }

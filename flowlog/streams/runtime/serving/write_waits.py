@@ -49,10 +49,12 @@ class WriteWaits:
 
     def __init__(self, session: Callable[[], Session], tables: Callable[[], QueryService]) -> None:
         """The functions return the worker's current session, and its way to the tables."""
-        self._session, self._tables = session, tables
+        self._session = session
+        self._tables = tables
         self._progress: WriteProgress | None = None
         self._waits: list[_Wait] = []
-        self._lock, self._news = threading.Lock(), threading.Event()
+        self._lock = threading.Lock()
+        self._news = threading.Event()
         self._has_thread = self._is_closed = False
 
     def start(
@@ -84,13 +86,15 @@ class WriteWaits:
         self._news.set()
 
     def _run(self) -> None:
-        pause_s, busy_s = 0.0, time.monotonic()
+        pause_s = 0.0
+        busy_s = time.monotonic()
         while True:
             self._news.wait(pause_s)
             self._news.clear()
             with self._lock:
                 if self._waits:
-                    pause_s, busy_s = self._advance_all(), time.monotonic()
+                    pause_s = self._advance_all()
+                    busy_s = time.monotonic()
                 elif self._is_closed or time.monotonic() > busy_s + IDLE_S:
                     self._has_thread = False
                     return
@@ -99,9 +103,11 @@ class WriteWaits:
 
     def _advance_all(self) -> float:
         """Returns the time until the next look."""
-        progress, refusal = self._current_progress(), self._refusal()
+        progress = self._current_progress()
+        refusal = self._refusal()
         self._waits = [wait for wait in self._waits if self._advance(wait, progress, refusal)]
-        due_s, now_s = progress.send_requests(self._news.set), time.monotonic()
+        due_s = progress.send_requests(self._news.set)
+        now_s = time.monotonic()
         ends_s = (wait.end_s for wait in self._waits if wait.end_s > now_s)
         return max(0.0, min(now_s + LOOK_S, due_s, *ends_s) - now_s)
 

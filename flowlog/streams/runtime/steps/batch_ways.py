@@ -62,8 +62,11 @@ class BatchWay:
         self, pipeline: Pipeline, plan: BatchPlan, arguments: Mapping[str, Any], usual: Run
     ) -> None:
         """`usual` runs the topic's segment, whose `Owner.time_arguments` are `arguments`."""
-        self._pipeline, self._plan, self._usual = pipeline, plan, usual
-        self._topic, segment = plan.source.topic, plan.source.segment
+        self._pipeline = pipeline
+        self._plan = plan
+        self._usual = usual
+        self._topic = plan.source.topic
+        segment = plan.source.segment
         self._units = [arguments[name] for name in segment.units]
         self._aheads = {owner: arguments[name] for name, owner in segment.aheads.items()}
         self._sent: dict[str, SentTime] = {
@@ -87,7 +90,8 @@ class FrameWay(BatchWay):
 
     def run(self, messages: Sequence[Any]) -> None:
         """Process a batch."""
-        pipeline, node = self._pipeline, self._plan.frame_step
+        pipeline = self._pipeline
+        node = self._plan.frame_step
         assert node is not None, self._topic
         step = pipeline.stage_of(node).operator
         assert isinstance(step, FrameStep), node.name
@@ -124,7 +128,8 @@ class FrameWay(BatchWay):
 
     def _arrays_of(self, step: FrameStep, encoded: list[Any]) -> tuple[dict[str, Any], Any]:
         """The values' columns, and their times if they have some."""
-        inputs, read = step.inputs, self._topic.timestamp_of
+        inputs = step.inputs
+        read = self._topic.timestamp_of
         field = None if read is None else declared_ts(read)
         is_column = field in inputs.values.names
         if (read is None or is_column) and (columns := inputs.values.read(encoded)):
@@ -186,12 +191,14 @@ class ColumnWay(BatchWay):
         return True
 
     def _batch_of(self, messages: Sequence[Any], keys: list[Any], values: list[Any]) -> ColumnBatch:
-        plan, now_ms = self._plan, self._pipeline.stream_time_ms
+        plan = self._plan
+        now_ms = self._pipeline.stream_time_ms
         fields = {} if plan.read is None else plan.read(values)
         if plan.time is None:
             times = [message.timestamp()[1] for message in messages]
         else:
-            read, times = self._topic.timestamp_of, plan.time.call(fields, len(values))
+            read = self._topic.timestamp_of
+            times = plan.time.call(fields, len(values))
             if type(times[0]) is not int or has_unit(read):
                 times = times_ms_of(read, times)
         if self._moves_time:
@@ -232,15 +239,15 @@ class ColumnWay(BatchWay):
     def _prepare_send(self, step: BatchStep, batch: ColumnBatch) -> Effect:
         """The function that writes records with their new keys to a repartition topic."""
         assert step.written is not None, step.node.name
-        topic, table = step.written.topic.name, step.sole_reader
-        sent, extend = (
-            self._sent[topic],
-            self._pipeline.outputs.extend_to(step.written.destination.name),
-        )
+        topic = step.written.topic.name
+        table = step.sole_reader
+        sent = self._sent[topic]
+        extend = self._pipeline.outputs.extend_to(step.written.destination.name)
         clocks, earliest_ms = codec.running_max(batch.times, sent.time_ms)
         self._check_times(earliest_ms, clocks[-1], topic)
         batch = replace(batch, clocks=clocks)
-        saved_count, combiner = 0, table and table.combiner
+        saved_count = 0
+        combiner = table and table.combiner
         if table and combiner and (blocks := self._blocks(table, combiner, batch, sent)):
             batch = batch.only(places := sorted(blocks))
             block_headers = list(map(blocks.get, places))
@@ -256,7 +263,8 @@ class ColumnWay(BatchWay):
                 combiner.rows_per_block if block else 1 for block in block_headers
             )
         else:
-            headers, values = [message.headers() for message in batch.messages], batch.values
+            headers = [message.headers() for message in batch.messages]
+            values = batch.values
         if step.written.delay_ms is None and clocks[-1] - earliest_ms > sent.grace_ms:
             for index, lag_ms in enumerate(map(sub, batch.clocks, batch.times)):
                 if lag_ms > sent.grace_ms:

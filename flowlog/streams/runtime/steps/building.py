@@ -48,7 +48,8 @@ class OperatorStages:
         self._pipeline = pipeline
         self._follow = follow
         self._drops = drops
-        self._off, self._out_of_order = around.topology.off, around.out_of_order
+        self._off = around.topology.off
+        self._out_of_order = around.out_of_order
         self._delays_ms: dict[Node, int | None] = {
             stage.node: stage.delay_ms for stage in pipeline.sub_topology.stages
         }
@@ -101,7 +102,8 @@ class OperatorStages:
 
     def context_of(self, node: OperatorNode) -> StepContext:
         """What the step needs from the task."""
-        pipeline, views = self._pipeline, self._pipeline.views
+        pipeline = self._pipeline
+        views = self._pipeline.views
         return self._context(
             wall_clock=views.now_ms if views and node.time.shows_present else pipeline.wall_clock,
             stores=pipeline.stores_for(node),
@@ -132,7 +134,8 @@ class OperatorStages:
         if node.late_topic is None:
             return drop
         writer = self._pipeline.writer
-        append, failures = writer.append_to(node.late_topic), writer.failures
+        append = writer.append_to(node.late_topic)
+        failures = writer.failures
         if (
             node.in_view and serde and serde.to_json
         ):  # Such as the packed rows that a view computes.

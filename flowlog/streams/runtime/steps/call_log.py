@@ -99,7 +99,8 @@ class CallLog:
 
     def take_changes(self, end_offset: int) -> dict[int, bytes | None]:
         """What a commit writes. `end_offset`: one that the topic has reached before."""
-        changes, self._changes = self._changes, {}
+        changes = self._changes
+        self._changes = {}
         for number, row in changes.items():
             if row is None:
                 del self.stored[number]
@@ -125,7 +126,8 @@ class CallLog:
                 for serde, value in zip(self._argument_serdes, values, strict=True)
             ]
         timer = cause if type(cause) is TimerCause else None
-        message, source = None, record.source
+        message = None
+        source = record.source
         if source is not None:
             message = ParkedMessage.of(cause, getattr(cause, "era", 0))
             if may_share_message and source.stored_with != record.number:

@@ -129,7 +129,8 @@ class CallQueue(ABC):
         """The durations of the slowest and the quickest of the calls that it last found ended."""
         self.leave_by_s = -inf
         """If its task is about to leave, a commit waits for its calls until then."""
-        self._tools, self._pool = tools, tools.pool
+        self._tools = tools
+        self._pool = tools.pool
         self._time_ms = self._input_ms = tools.time_ms
         """The least `hold_ms` of a later record, and the latest time that the step was given."""
         self._running: dict[Call, OpenRecord] = {}
@@ -235,7 +236,8 @@ class CallQueue(ABC):
             for index in reversed(range(len(rows))):  # A late record may name a later time.
                 time_ms = min(time_ms, rows[index][4])
                 holds_ms[index] = max(time_ms, self._time_ms)
-        groups, now_s = dict[Hashable, int](), self._pool.now_s()
+        groups = dict[Hashable, int]()
+        now_s = self._pool.now_s()
         return [
             self._append(row, self._group_of(row, groups), hold_ms, now_s)
             for row, hold_ms in zip(rows, holds_ms, strict=True)
@@ -248,7 +250,9 @@ class CallQueue(ABC):
         return groups.setdefault(self._tools.ids.counted_cause(row[3]), self._next_number)
 
     def _append(self, row: Record, group: int, hold_ms: int, now_s: float) -> OpenRecord:
-        number, message, tools = self._next_number, source_message(row[3]), self._tools
+        number = self._next_number
+        message = source_message(row[3])
+        tools = self._tools
         self._next_number += 1
         record = OpenRecord(row, number, group, hold_ms, self.offsets, now_s, size_of(row[1]))
         self._keep(record, message, number)
@@ -310,7 +314,8 @@ class CallQueue(ABC):
 
     def _take_ends(self) -> None:
         """Go through the calls that have ended, in the order of their records."""
-        ended, running = self.caller.ended, self._running
+        ended = self.caller.ended
+        running = self._running
         calls = [ended.popleft() for _ in range(len(ended))]
         calls = [call for call in calls if call in running]  # The others were cancelled.
         if not calls:
@@ -342,7 +347,8 @@ class CallQueue(ABC):
 
     def _emit(self) -> None:
         """Pass on the results whose turn it is."""
-        answered, self._answered = self._answered, []
+        answered = self._answered
+        self._answered = []
         if not answered:
             return
         if self.rules.keeps_order:
@@ -359,7 +365,9 @@ class CallQueue(ABC):
             for send in record.sends:
                 self._tools.add_sent(send)
             self.caller.released_bytes += record.result_bytes
-            record.results, record.sends, record.result_bytes = (), (), 0
+            record.results = ()
+            record.sends = ()
+            record.result_bytes = 0
             if record.is_done and record.number in self.records:
                 self._remove(record)
         if not self.records:
@@ -370,7 +378,8 @@ class CallQueue(ABC):
     def _done_at_front(self) -> list[OpenRecord]:
         """The first records, as far as they are done, and leave no group in part."""
         done: list[OpenRecord] = []
-        count, last_number = 0, -1
+        count = 0
+        last_number = -1
         for record in self.records.values():
             if not record.is_done:
                 break
@@ -423,12 +432,14 @@ class CallQueue(ABC):
         return self._pool.now_s() < self._moved_s + QUICK_WAIT_S
 
     def _store_changes(self) -> bool:
-        ids, may_share = self._tools.ids, self.rules.may_share_messages()
+        ids = self._tools.ids
+        may_share = self.rules.may_share_messages()
         try:
             # A message is stored with the last of its records, which usually stays longest.
             for record in reversed(self.records.values()):
                 if record.source and record.source.stored_with is None:
-                    record.source.stored_with, record.is_stored = record.number, False
+                    record.source.stored_with = record.number
+                    record.is_stored = False
                 if record.is_stored:
                     continue
                 if ids.is_numbered and not record.id:
@@ -498,7 +509,8 @@ class CallQueue(ABC):
         kept_bytes = sum(record.result_bytes for record in self.records.values())
         self.caller.released_bytes = self.caller.ended_bytes - kept_bytes
         self.caller.result_bytes_max = inf  # Other tasks' batches may run as its calls.
-        self._may_start, self._needs_start = True, bool(self.records)
+        self._needs_start = bool(self.records)
+        self._may_start = True
         self.leave_by_s = -inf
 
     def _cancel(self, calls: Iterable[Call]) -> None:

@@ -37,7 +37,10 @@ class LateRecords:
     def __init__(
         self, message: str, step: Node, partition: int, why: Callable[[int], Lateness]
     ) -> None:
-        self._message, self._step, self._partition, self._why = message, step, partition, why
+        self._message = message
+        self._step = step
+        self._partition = partition
+        self._why = why
         self._count = self._warned_count = self._most_ms = 0
         self._last_ms = -1, -1
         """The timestamp of the last one, and the stream time then."""
@@ -61,7 +64,8 @@ class LateRecords:
 
     def _advice(self) -> str:
         timestamp_ms, time_ms = self._last_ms
-        why, grace = self._why(time_ms), f'grace="{_rounded_up(self._most_ms / 1000)}"'
+        why = self._why(time_ms)
+        grace = f'grace="{_rounded_up(self._most_ms / 1000)}"'
         if self._step.time.is_per_key:
             return (
                 f"The last one is {(time_ms - timestamp_ms) / 1000:.1f} s behind the time of its key."
@@ -80,7 +84,8 @@ class LateRecords:
                 f" {(time_ms - timestamp_ms) / 1000:.1f} s newer. {grace} would have kept them{per_key}"
             )
         if why.duration_s == inf:
-            silence, wait = "since before the task started", ""
+            silence = "since before the task started"
+            wait = ""
         else:
             silence = f"for {why.duration_s:.0f} s"
             wait = f'fl.App(wait="{_rounded_up(why.duration_s + 1)}") or '

@@ -166,7 +166,8 @@ class LookAhead:
                 stage.batcher.maybe_flush(may_grow=may_grow)
 
     def _read(self, seen: _Seen, raw: bytes | None) -> None:
-        message, topic = seen.message, self._source.topic
+        message = seen.message
+        topic = self._source.topic
         key = message.key()
         if raw is None or (key is None and self._source.is_repartition):  # a delete, or a mark
             return
@@ -222,7 +223,8 @@ class LookAhead:
 
     def ready_count(self, limit: int) -> int:
         """How many of the next messages have no unfinished call, at most `limit`."""
-        seen, end = self._seen, min(limit, len(self._seen))
+        seen = self._seen
+        end = min(limit, len(self._seen))
         while self._ready_count < end:
             if not all(call.is_done for call in seen[self._ready_count].calls.values()):
                 break

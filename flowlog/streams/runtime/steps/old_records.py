@@ -33,7 +33,8 @@ class EraMessage:
     __slots__ = ("_message", "era")
 
     def __init__(self, message: Any, era: int) -> None:
-        self._message, self.era = message, era
+        self._message = message
+        self.era = era
 
     def headers(self) -> Any:
         return self._message.headers()[:-1] or None
@@ -66,7 +67,8 @@ class OldRecords:
     def __init__(self, erased: ErasedKeys, topology: Topology, sub_topology: SubTopology) -> None:
         self.deleting: set[bytes] = set()
         """The keys whose rows the next commit deletes. Their deletes must not make new state."""
-        self._erased, self._topology = erased, topology
+        self._erased = erased
+        self._topology = topology
         self._commands = {aggregate.commands for aggregate in topology.aggregate_topics()}
         self._writers = {topic.name: node for node, topic in sub_topology.destinations.items()}
         self._input = sub_topology.sources[0].topic.name
@@ -102,7 +104,9 @@ class OldRecords:
         return self._erased.by_store.get(node.name) or ()
 
     def _is_old(self, node: Node, key: bytes, row: Any) -> bool:
-        erased, time_ms, message = self._erased.by_store[node.name].get(key), row[2], row[3]
+        erased = self._erased.by_store[node.name].get(key)
+        time_ms = row[2]
+        message = row[3]
         if node.events and message.topic() not in self._commands:
             return False  # Its events and outcomes name their era.
         return erased is not None and (
@@ -119,7 +123,8 @@ class OldRecords:
     def before_send(self, topic: str, rows: list[OutRow]) -> None:
         """Drop the old results among a sink's rows, or add eras to those of a repartition topic."""
         if keys := self._erased.by_sink_topic.get(topic):
-            end, is_old = self._key_ends[topic], self._erased.is_old
+            end = self._key_ends[topic]
+            is_old = self._erased.is_old
             rows[:] = [
                 row
                 for row in rows
@@ -133,10 +138,8 @@ class OldRecords:
             rows[:] = [row for row in rows if row[0] != erased_key or type(row[4]) is not SentBy]
         if topic in self._commands and self.aggregate:
             # So would that of a call for any event from before the erasure, however late it ends.
-            keys, era_of = (
-                self._erased.by_store.get(self._aggregates[topic], {}),
-                self._erased.era_of,
-            )
+            keys = self._erased.by_store.get(self._aggregates[topic], {})
+            era_of = self._erased.era_of
             rows[:] = [
                 row
                 for row in rows
@@ -176,7 +179,8 @@ class OldRecords:
             or writer.name in self._rekeyed
             or any(not written.node.carries_rows for written in later)
         )
-        keys, era_of = self._erased.by_key, self._erased.era_of
+        keys = self._erased.by_key
+        era_of = self._erased.era_of
         for index, row in enumerate(rows):
             if (takes_all or row[0] in keys) and (era := era_of(row[4])):
                 rows[index] = *row[:3], [*(row[3] or ()), (ERA_HEADER, b"%d" % era)], row[4]

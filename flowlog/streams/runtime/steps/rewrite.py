@@ -48,7 +48,9 @@ class Rewrite:
         self, store: Store, layout: StoreLayout, partition: int, start_offset: int, now_ms: int
     ) -> None:
         """`store` is restored. `start_offset`: the start that its changelog names."""
-        self._store, self._layout, self._partition = store, layout, partition
+        self._store = store
+        self._layout = layout
+        self._partition = partition
         self._written_bytes = (store.position().changelog_offset - start_offset) * OFFSET_BYTES
         self._waste_bytes = self._written_bytes // 2
         self._live_bytes = 0
@@ -78,14 +80,16 @@ class Rewrite:
         if self._cursor is None:
             if abs(now_ms - self._paused_ms) < PAUSE_MS or not self._is_worthwhile():
                 return []
-            self._cursor, self._live_bytes = b"", 0
+            self._cursor = b""
+            self._live_bytes = 0
         self._paused_ms = now_ms
         rows = self._scan(len(changes))
         if self._next_start is None:
             self._measure(rows)
             return []
         self._is_written = self._cursor is None
-        changed, records = {row[0] for row in changes}, self._records_of(rows)
+        changed = {row[0] for row in changes}
+        records = self._records_of(rows)
         return [(*record, _REPEATED, None) for record in records if record[0] not in changed]
 
     def _records_of(self, rows: Sequence[tuple[bytes, bytes]]) -> list[ChangelogRow]:
@@ -96,7 +100,9 @@ class Rewrite:
 
     def cancel(self) -> None:
         """End the running rewrite. Call it if rows of a step were not committed."""
-        self._cursor, self._next_start, self._is_written = None, None, False
+        self._cursor = None
+        self._next_start = None
+        self._is_written = False
 
     def _name(self, start_offset: int) -> None:
         self.start_offset = start_offset
@@ -129,7 +135,8 @@ class Rewrite:
         """The next rows. It takes more than a commit adds, or it might never reach the end."""
         assert self._cursor is not None
         stored_rows = iter(self._store.scan(self._cursor, None))
-        rows, size_bytes = list(islice(stored_rows, min(changed_count, STEP_ROWS))), 0
+        rows = list(islice(stored_rows, min(changed_count, STEP_ROWS)))
+        size_bytes = 0
         for row in stored_rows:
             is_full = len(rows) >= STEP_ROWS + changed_count or size_bytes >= STEP_BYTES
             if is_full:
@@ -148,5 +155,6 @@ class Rewrite:
                 self._live_bytes += self._live_bytes // 2
             self.cancel()
         elif self._cursor is None:
-            self._cursor, self._next_start = b"", self._store.position().changelog_offset
+            self._next_start = self._store.position().changelog_offset
+            self._cursor = b""
             self._written_bytes = self._waste_bytes = 0

@@ -81,7 +81,8 @@ class OperatorStage:
         on_failure: OnFailure,
     ) -> None:
         """`late` has one function for each side. A step that `is_off` leaves its store alone."""
-        self.node, self.is_off = node, is_off
+        self.node = node
+        self.is_off = is_off
         self.operator = Operator() if is_off else node.build(context)
         self.inputs: Sequence[list[Any]] = tuple([] for _ in late)
         self.now_ms = context.now_ms
@@ -102,7 +103,8 @@ class OperatorStage:
         self._due_count = 0
         """How many results of the latter are emitted."""
         self._then = node.emitter(then)
-        self._late, self._order = late, order
+        self._late = late
+        self._order = order
         self._needs = node.in_view.needs if node.in_view else None
         self._on_failure = on_failure
         self._partly_late = partly_late
@@ -111,7 +113,8 @@ class OperatorStage:
         ]
         self._counts = counts
         self._drops = drops
-        self._context, self._old_records = context, old_records
+        self._context = context
+        self._old_records = old_records
         self._erased = Flushed()
         """The deletes of `erase` that the operator does not write itself."""
         self._early = Flushed()
@@ -122,8 +125,10 @@ class OperatorStage:
 
     def hold(self, *, held_ms: int | None, end_ms: int | None) -> None:
         """Set `held_ms` and `end_ms`."""
-        self.held_ms, self.end_ms = held_ms, end_ms
-        self.operator.is_held, self.operator.has_ended = held_ms is not None, end_ms is not None
+        self.held_ms = held_ms
+        self.end_ms = end_ms
+        self.operator.is_held = held_ms is not None
+        self.operator.has_ended = end_ms is not None
 
     def process(self, stream_time_ms: int) -> None:
         if (end_ms := self.end_ms) is not None:
@@ -208,7 +213,8 @@ class OperatorStage:
     # Results that fall due together
 
     def _begin_due(self, count: int) -> None:
-        self._due_until_ms, self._due_count = self.now_ms, count
+        self._due_until_ms = self.now_ms
+        self._due_count = count
         self.on_due()
 
     def _end_due(self) -> None:
@@ -245,8 +251,10 @@ class OperatorStage:
         """
         if self._needs is not None and min(batch.times) < self._needs.earliest_ms:
             raise ValueError("a record is too early")
-        node, seen = self.node, batch.without_keys(self._old_records.erased_keys(self.node))
-        operator, note_records = self.operator, None
+        node = self.node
+        seen = batch.without_keys(self._old_records.erased_keys(self.node))
+        operator = self.operator
+        note_records = None
         if isinstance(operator, KeyTimeTable):
             clocks, note_records = operator.clocks_of(seen.keys, seen.times)
             seen = replace(seen, clocks=clocks)
@@ -295,7 +303,8 @@ class OperatorStage:
         time_ms: int,
     ) -> None:
         """Take the data of these keys out of these stored rows; see `Operator.erase`."""
-        name, stores = self.node.name, self._context.stores
+        name = self.node.name
+        stores = self._context.stores
         if not self.operator.erase(rows.keys(), time_ms):
             for row_key, stored in rows.items():
                 rest = layout.value_without(row_key, unpack_value(stored)[1], keys)
@@ -333,7 +342,8 @@ class OperatorStage:
     def to_log_form(self, flushed: Flushed) -> None:
         """See `LogForm.write`."""
         if self._log_form is not None:
-            is_allowed, step_rows = self.operator.may_use_new_layout, self.operator.step_rows
+            is_allowed = self.operator.may_use_new_layout
+            step_rows = self.operator.step_rows
             self._log_form.write(flushed, self.now_ms, is_allowed=is_allowed, step_rows=step_rows)
 
     def catch_up(self, stream_time_ms: int) -> None:
@@ -376,7 +386,8 @@ class OperatorStage:
         elif had_due and self.operator.due is None:
             self._end_due()
         if self._early.changes:
-            early, self._early = self._early, Flushed()
+            early = self._early
+            self._early = Flushed()
             flushed.changes = list(dict(early.changes + flushed.changes).items())
             latest = {row[0]: row for row in early.changelog + flushed.changelog}
             flushed.changelog = list(latest.values())
@@ -406,7 +417,8 @@ class OperatorStage:
         if self._erased.changes:
             self._erased = Flushed()
             self._build_on(self._context.stores, self.now_ms)
-        operator, row_bytes = self.operator, self._row_bytes
+        operator = self.operator
+        row_bytes = self._row_bytes
         if (count := operator.cached_count()) is None:
             operator.cache_entries = memory.rows(row_bytes)
         else:
@@ -424,14 +436,16 @@ class OperatorStage:
     def _report(self, memory: StateMemory, shrink: Callable[[], None]) -> None:
         """Tell the budget what its operator has in memory."""
         if (count := self.operator.cached_count()) is None:
-            count, shrink = memory.rows(self._row_bytes) if self.node.has_store else 0, lambda: None
+            count = memory.rows(self._row_bytes) if self.node.has_store else 0
+            shrink = _keep_all
         use = MemoryUse(
             self.node.name, count * self._row_bytes, self.operator.pinned_bytes(), shrink
         )
         memory.report(self.memory_user, use)
 
     def _put_late_aside(self, side: int) -> None:
-        late, partly_late = self.operator.late, self.operator.partly_late
+        late = self.operator.late
+        partly_late = self.operator.partly_late
         if self.on_late is not None:
             self.on_late()
         if late:
@@ -446,3 +460,7 @@ class OperatorStage:
 def delayed_ms(stream_time_ms: int, delay_ms: int | None) -> int:
     """The time of a stage; -1 before any record."""
     return max(-1, stream_time_ms - (delay_ms or 0))
+
+
+def _keep_all() -> None:
+    """In place of `shrink`, for an operator without a cache."""

@@ -75,7 +75,8 @@ class StateCalls(CallQueue):
         if self._timers is None:
             self._start(self._add(rows, now_ms + self._delay_ms))
             return
-        groups, now_s = dict[Hashable, int](), self._pool.now_s()
+        groups = dict[Hashable, int]()
+        now_s = self._pool.now_s()
         for key, values, timestamp_ms, message, stream_time_ms, headers in rows:
             time_ms = min(stream_time_ms, now_ms)
             self._wake_keys(time_ms)
@@ -202,7 +203,8 @@ class StateCalls(CallQueue):
     def _due_timer(self, key: bytes, turns: deque[OpenRecord]) -> DueTimer | None:
         """The next timer to fire in the first of a key's turns."""
         turn = turns[0]
-        timestamp_ms, now_ms = turn.row[2], turn.row[4]
+        timestamp_ms = turn.row[2]
+        now_ms = turn.row[4]
         if self._wall_timers and (timer := self._wall_timers.first_of(key, turn.wall_ms)):
             return timer.firing_at(turn.wall_ms)
         if self._timers is None:

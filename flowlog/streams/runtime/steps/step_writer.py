@@ -144,10 +144,12 @@ class StepWriter:
         """The `fail` of generated code. `origin`: the step whose records the code runs on."""
 
         def fail(error: Exception, message: Any, row: Any = None) -> None:
-            trace, given = error.__traceback__, None
+            trace = error.__traceback__
+            given = None
             if trace is not None and trace.tb_frame.f_code.co_filename == segment.filename:
                 given = segment.given_at(trace, message)
-            step, serde = segment.step_of(trace), origin.value_serde
+            step = segment.step_of(trace)
+            serde = origin.value_serde
             self.failures.handle(error, step, message, row, serde, given or HAS_EFFECTS, only=only)
 
         return fail
@@ -162,7 +164,8 @@ class StepWriter:
         if isinstance(origin, SentBy):
             step, message = origin
         else:  # A row does not say which step wrote it.
-            step, message = self.failures.strictest(self._writers_of(topic)), origin
+            step = self.failures.strictest(self._writers_of(topic))
+            message = origin
         row = key, None if isinstance(error, RecordTooLargeError) else value, timestamp_ms
         self.failures.handle(error, step, message, None if is_letter else row)
 

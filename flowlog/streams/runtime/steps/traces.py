@@ -191,10 +191,12 @@ class TaskTraces:
         """`Attempts.run` with a span. That of a batch starts a trace, with links to its records."""
 
         async def call(*items: Item) -> Any:
-            parent, links = items[0].trace, None
+            parent = items[0].trace
+            links = None
             if len(items) > 1:
                 spans = (trace.get_current_span(item.trace).get_span_context() for item in items)
-                parent, links = Context(), [Link(span) for span in spans if span.is_valid]
+                parent = Context()
+                links = [Link(span) for span in spans if span.is_valid]
             with _attached(parent), self._tracer.start_as_current_span(step.name, links=links):
                 return await run(*items)
 

@@ -104,7 +104,8 @@ class PlacementCheck:
             field_names.sample(message.value() for message in messages)
         if equal_keys := self._equal_keys.get(topic):
             equal_keys.sample(messages)
-        sample, check = self._samples.get(topic), self._checks.get(topic)
+        sample = self._samples.get(topic)
+        check = self._checks.get(topic)
         if not (sample or check or topic in self._of_aggregates or self._spellings.wants(topic)):
             return
         sampled = messages[:: len(messages) // KEYS_OF_BATCH + 1]

@@ -101,8 +101,10 @@ class StateCheck:
         definition: Definition,
     ) -> None:
         """See `AppTopics`, and `ClientSettings.option`."""
-        self._topology, self._topic_ids = around.topology, around.topic_ids
-        self._cluster_id, self._wall_clock = cluster_id, around.wall_clock
+        self._topology = around.topology
+        self._topic_ids = around.topic_ids
+        self._cluster_id = cluster_id
+        self._wall_clock = around.wall_clock
         self._cluster_option = cluster_option
         self._find_definition = find_definition
         self._definition = definition
@@ -160,8 +162,10 @@ class StateCheck:
         Raises:
             StateError: the code does not fit the task's migrations, or its rows.
         """
-        sub_topology, now = self._topology.sub_topologies[task_id.sub_topology], self._definition
-        last, before = start.position or TaskPosition(), start.definition
+        sub_topology = self._topology.sub_topologies[task_id.sub_topology]
+        now = self._definition
+        last = start.position or TaskPosition()
+        before = start.definition
         for node in sub_topology.stores:
             self._check_migrated(node, before.stores.get(node.name), start.stores[node.name])
         begun = [resumed for walk in last.walks if (resumed := resumed_walk(walk, before, now))]

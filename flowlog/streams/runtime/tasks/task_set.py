@@ -79,7 +79,9 @@ class TaskSet:
         reads_from_start: bool = True,
     ) -> None:
         """`reads_from_start`: whether topics without a committed offset are read from the first."""
-        self._around, self._check, self._join_jobs = around, check, join_jobs
+        self._around = around
+        self._check = check
+        self._join_jobs = join_jobs
         self._reads_from_start = reads_from_start
         self.restored_count = 0
         """The number of changelog records restored for this worker's tasks."""
@@ -287,7 +289,8 @@ class TaskSet:
         return ready
 
     def _begin_rewrites(self, job: RestoreJob) -> None:
-        around, partition = self._around, job.task_id.partition
+        around = self._around
+        partition = job.task_id.partition
         if around.has_transactions:
             for restored in job.stores:
                 around.rewrites.pop((restored.node.name, partition), None)

@@ -70,7 +70,9 @@ class AheadCheck:
         """Times up to this one count; it is raised when one goes beyond it."""
         self.latest_ms = -1
         """The latest time that counted, where the clock does not show it."""
-        self._task, self._name, self._clock = task, name, clock
+        self._task = task
+        self._name = name
+        self._clock = clock
         self.horizon = Horizon(rules)
 
     @property
@@ -80,7 +82,8 @@ class AheadCheck:
 
     def judge(self, time_ms: int, clock_ms: int, message: Any, key: Any) -> tuple[int, bool]:
         """The clock after a record beyond `limit_ms`, and whether the record is too far ahead."""
-        task, wall_ms = self._task, self._task.wall_clock()
+        task = self._task
+        wall_ms = self._task.wall_clock()
         stream_ms = max(clock_ms, self.stream_ms)
         self.limit_ms = self.horizon.limit_ms(stream_ms=stream_ms, wall_ms=wall_ms)
         if time_ms <= max(self.limit_ms, task.times.input.limit_ms):
@@ -128,7 +131,9 @@ class UnitCheck:
     def __init__(self, task: Task, node: Node, rules: TimeRules) -> None:
         self.floor_ms = MODERN_MS
         """Earlier times are checked, until one is accepted."""
-        self._task, self._name, self._rules = task, node.name, rules
+        self._task = task
+        self._name = node.name
+        self._rules = rules
         self._is_step = not (node.decodes_stream or node.mirrors_topic)
         self._is_needed = is_awaited(node)
 
@@ -188,7 +193,9 @@ class TimeChecks:
         self._first_times = first_times
         self.ahead_ms = rules.ahead_ms
         self.checks: dict[str, AheadCheck] = {}
-        self._task, self._rules, self._tasks = task, rules, tasks
+        self._task = task
+        self._rules = rules
+        self._tasks = tasks
         self._last: tuple[Any, Any, int] | None = None
         self._is_kept = False
         """Whether the last record that was set aside has a dead letter."""
@@ -204,7 +211,8 @@ class TimeChecks:
 
     def ahead_check(self, name: str | None) -> AheadCheck:
         """The check for the input (None), a repartition topic or a step, by name."""
-        task, key = self._task, name or ""
+        task = self._task
+        key = name or ""
 
         def clock() -> int:
             if name is None:
@@ -261,21 +269,25 @@ class TimeChecks:
 
     def note_jump(self, topic: str, messages: Sequence[Any]) -> None:
         """A batch has moved time far. On old data only its timestamps can show a wrong clock: warn."""
-        task, ahead_ms = self._task, self.ahead_ms
+        task = self._task
+        ahead_ms = self.ahead_ms
         written_ms = messages[-1].timestamp()[1]
         is_early = self._is_needed and MODERN_MS <= written_ms < task.stream_time_ms - ahead_ms
         if not is_early or topic not in self._sources or task.stream_time_ms > task.wall_clock():
             return
         for message in messages:
-            time_ms, written_ms = _time_of(self._sources[topic], message), message.timestamp()[1]
+            time_ms = _time_of(self._sources[topic], message)
+            written_ms = message.timestamp()[1]
             if time_ms > written_ms + ahead_ms:
-                record, times = _record_text(message, None), map(time_text, (time_ms, written_ms))
+                record = _record_text(message, None)
+                times = map(time_text, (time_ms, written_ms))
                 log.warning(_AFTER_WRITING, task.app, record, *times, extra=RARELY)
                 return
 
     def set_aside(self, gate: Gate, key: Any, value: Any, time_ms: int, message: Any) -> None:
         """Keep a record that is too far ahead in `late=` topics, or else as a dead letter."""
-        task, message = self._task, source_message(message)
+        task = self._task
+        message = source_message(message)
         for topic in gate.late_topics:
             # With its own time, the topic would refuse it.
             headers = [(TIME_HEADER, b"%d" % time_ms)]
@@ -285,7 +297,8 @@ class TimeChecks:
             )
         identity = (message, None if message is not None else key, time_ms)
         if identity != self._last:  # It may be kept from several steps.
-            self._last, self._is_kept = identity, False
+            self._last = identity
+            self._is_kept = False
             task.pipeline.tally.steps[gate.steps[0].name]["set_aside"] += 1
             log.warning(
                 "%s: set aside %s: %s",
@@ -336,5 +349,6 @@ def _record_text(message: Any, key: bytes | None) -> str:
     """A record's place and key in its source topic."""
     place = "a record"
     if source_message(message) is not None:
-        place, key = f"{message.topic()}-{message.partition()}@{message.offset()}", message.key()
+        place = f"{message.topic()}-{message.partition()}@{message.offset()}"
+        key = message.key()
     return place if key is None else f"{place} (key {key.decode(errors='replace')!r:.80})"

@@ -39,7 +39,8 @@ class SourceShare(Share):
 
     def turn_on(self) -> None:
         """Send positions and offsets from now on."""
-        task, pipeline = self.task, self.task.pipeline
+        task = self.task
+        pipeline = self.task.pipeline
         assert task.outputs.parcels is not None, "it writes channels"
         self._is_on = task.progress.needs_commit = True
         for topic, way in self._ways.items():
@@ -94,12 +95,14 @@ class WaitingShare(Share):
 
     def turn_on(self) -> None:
         """Let the views wait from now on."""
-        task, plan = self.task, self._topology.transactions
+        task = self.task
+        plan = self._topology.transactions
         if self._inbox is None or self.frontiers is not None:
             return
         left_out = {step.public_name for step in self._topology.off if step.has_store}
         views = {view: sources for view, sources in plan.views.items() if view not in left_out}
-        waiting, names = self._inbox.waiting, self._channels()
+        waiting = self._inbox.waiting
+        names = self._channels()
         waiting.follow(
             {name: view if (view := plan.channels.get(name)) in views else None for name in names}
         )

@@ -46,7 +46,8 @@ class WallTimers:
             return
         now_ms = self._wall_clock()
         if lag_s < inf:
-            self._reached_ms, self.may_be_due = now_ms - round(lag_s * 1000), True
+            self._reached_ms = now_ms - round(lag_s * 1000)
+            self.may_be_due = True
         if (late_ms := now_ms - self._reached_ms) > LATE_MS:
             log.warning(
                 _LATE, *self._names, late_ms // 1000, self._waits_for() or "a backlog", extra=RARELY

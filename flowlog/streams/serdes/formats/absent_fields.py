@@ -17,7 +17,8 @@ def with_nulls(described: DataType) -> DataType:
             return replace(declared, type=field_type.optional(), default="null")
         return replace(declared, type=field_type)
 
-    items, fields = map(with_nulls, described.items), map(field, described.fields)
+    items = map(with_nulls, described.items)
+    fields = map(field, described.fields)
     return replace(described, items=tuple(items), fields=tuple(fields))
 
 

@@ -88,7 +88,8 @@ class Avro:
 
         Each value is read back, unless its types show that nothing can be lost.
         """
-        own, dump = self._own, dumper(self._kind)
+        own = self._own
+        dump = dumper(self._kind)
         if not self._is_derived:  # Its defaults may not be those of the class.
             dump = with_defaults(self._kind, dump)
         may_round = any({int, float} <= (atoms_of(part) or set()) for part in types_in(self._kind))
@@ -125,7 +126,8 @@ class Avro:
 
         A class needs no Avro resolution: it matches fields by name, whatever the record's is.
         """
-        writer, load = writer_schema(registry, schema_id, "AVRO"), loader(self._kind)
+        writer = writer_schema(registry, schema_id, "AVRO")
+        load = loader(self._kind)
         for place, written, read in self._own.pairs(writer):
             if "logicalType" not in read:  # The class has the plain type, as `int` for a time.
                 written.pop("logicalType", None)

@@ -79,7 +79,8 @@ def value_serde_in(topic: str, given: Any, link: RegistryLink) -> Serde[Any]:
     """The serde of a topic's values, for a type or a format. Raises as `serde_for`."""
     if not isinstance(given, TopicFormat):
         return serde_for(given)
-    codec, plain = given.codec(Place(link, f"{topic}-value")), given.inside
+    codec = given.codec(Place(link, f"{topic}-value"))
+    plain = given.inside
     if codec.has_deletes:
         return _converted(given, topic, codec, plain, rewrites=True)
     if not codec.is_framed:

@@ -40,7 +40,9 @@ _key_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
     """The codec of change events. A delete is read as None."""
-    plain, load, read = json_serde(kind), loader(kind), _reader(place, "after")
+    plain = json_serde(kind)
+    load = loader(kind)
+    read = _reader(place, "after")
     kinds = read_fields(describe(kind))
     takes_all = not kinds or getattr(kind, "model_config", {}).get("extra") == "allow"
 
@@ -69,7 +71,9 @@ def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
 
 def key_codec(names: Sequence[str], kind: Any, columns: Columns, place: Place) -> Codec:
     """The codec of keys, which are the value of one column, or a tuple of several."""
-    is_tuple, load, read = len(names) > 1, loader(kind), _reader(place, None)
+    is_tuple = len(names) > 1
+    load = loader(kind)
+    read = _reader(place, None)
     kinds = describe(kind).items if is_tuple else [describe(kind)]
 
     def encode(key: Any) -> bytes:

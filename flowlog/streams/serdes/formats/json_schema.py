@@ -46,14 +46,16 @@ def codec(
 
     A value is validated when it is written, unless its types show that it is valid.
     """
-    plain, head = json_serde(kind), registration.head(place, lambda _: Schema(text, "JSON"))
+    plain = json_serde(kind)
+    head = registration.head(place, lambda _: Schema(text, "JSON"))
     own = Cached(place.link, lambda *_: (Parsed(Resolved(text, "JSON")), proof_for(kind)))
 
     write = with_defaults(kind, plain.encode)
     read = whole_keys(kind, plain.decode, json.loads) if place.is_key else plain.decode
 
     def encode(value: Any) -> bytes:
-        (schema, is_exact), encoded = own(), write(value)
+        schema, is_exact = own()
+        encoded = write(value)
         may_be_wrong = (
             not (is_derived and is_exact(value)) or b"NaN" in encoded or b"Inf" in encoded
         )

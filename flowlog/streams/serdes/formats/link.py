@@ -76,7 +76,8 @@ class RegistryLink:
             self.current, MemoryRegistry
         )
         if is_url and access.has_personal_logins and self._access is None:
-            self._access, self.current = access, None
+            self._access = access
+            self.current = None
 
     def get(self) -> AnyRegistry:
         """The registry to use. Raises RegistryError if none is named."""
@@ -98,7 +99,8 @@ class RegistryLink:
     @contextmanager
     def in_memory(self, memory: MemoryRegistry | None = None) -> Iterator[None]:
         """Use a registry in memory in place of the real one, within the block."""
-        before, self.current = self.current, memory or MemoryRegistry()
+        before = self.current
+        self.current = memory or MemoryRegistry()
         try:
             yield
         finally:
@@ -146,6 +148,7 @@ class Cached[T]:
         if self._registry is not self._link.current or key not in self._made:
             registry = self._link.get()
             if registry is not self._registry:
-                self._made, self._registry = {}, registry
+                self._made = {}
+                self._registry = registry
             self._made[key] = self._make(registry, key)
         return self._made[key]

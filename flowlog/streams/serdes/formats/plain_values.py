@@ -33,7 +33,8 @@ def dumper(kind: Any) -> Callable[[Any], Any]:
     )
     if not (models := models_in(kind)):
         return to_builtins
-    adapter, by_alias = _adapter(kind), writes_aliases(models)
+    adapter = _adapter(kind)
+    by_alias = writes_aliases(models)
     computed = {name for model in models for name in getattr(model, "model_computed_fields", ())}
     options = {"by_alias": by_alias, "round_trip": bool(computed), "warnings": "error"}
     return lambda value: to_builtins(adapter.dump_python(value, **options))

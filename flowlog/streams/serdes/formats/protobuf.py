@@ -33,7 +33,8 @@ def codec(kind: Any, registration: Registration, place: Place) -> Codec:
     def written_name(_: AnyRegistry, key: tuple[int, tuple[int, ...]]) -> str:
         return local_name(schema_of(key[0]).message_at(key[1]))
 
-    head, name_of = registration.head(place, own_schema), Cached(place.link, written_name)
+    head = registration.head(place, own_schema)
+    name_of = Cached(place.link, written_name)
     own_name = local_name(kind.DESCRIPTOR)
 
     def decode(data: bytes) -> Any:

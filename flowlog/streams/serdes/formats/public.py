@@ -70,9 +70,11 @@ def serde[T](
 def msgpack[T](kind: type[T]) -> Serde[T]:
     """MessagePack. It needs no registry and no extra. Times with a zone are read back in UTC."""
     json_serde(kind)  # It refuses the same types.
-    pack, unpack = Encoder(enc_hook=plain_number).encode, Decoder().decode
+    pack = Encoder(enc_hook=plain_number).encode
+    unpack = Decoder().decode
     if models_in(kind):
-        dump, load = dumper(kind), loader(kind)
+        dump = dumper(kind)
+        load = loader(kind)
         codec = Codec(lambda value: pack(dump(value)), lambda data: load(unpack(data)))
     else:
         codec = Codec(with_defaults(kind, pack), Decoder(kind).decode)

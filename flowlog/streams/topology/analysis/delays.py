@@ -105,7 +105,8 @@ def input_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
 
 def output_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
     """Like `input_delay_ms`, for the step's results."""
-    before_ms, own_ms = input_delay_ms(node, repartitions), node.time.own_delay_ms
+    before_ms = input_delay_ms(node, repartitions)
+    own_ms = node.time.own_delay_ms
     return before_ms if own_ms is None else (before_ms or 0) + own_ms
 
 

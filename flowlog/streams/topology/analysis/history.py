@@ -22,7 +22,8 @@ def history_topics(topology: Topology) -> list[str]:
 
 def carriers_of(topology: Topology, history: str) -> set[str]:
     """The topic, and the repartition topics that are written by the tasks behind it."""
-    carriers, left = {history}, [history] if history in topology.source_topics() else []
+    carriers = {history}
+    left = [history] if history in topology.source_topics() else []
     while left:
         written = {write.topic.name for write in topology.sub_topology_of(left.pop()).writes}
         left += written - carriers

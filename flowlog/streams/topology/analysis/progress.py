@@ -213,7 +213,8 @@ def _holding_writers(topology: Topology, topics: Collection[str]) -> dict[str, s
 
 def plan_input(topology: Topology, source: Source) -> InputPlan:
     """How a task orders the records of one of its topics."""
-    node, topic = source.node, source.topic
+    node = source.node
+    topic = source.topic
     kind: InputKind = "plain"
     if node.owner is not None:
         has_commands = any(

@@ -77,7 +77,8 @@ def topics_by_hop(topology: Topology, number: int) -> list[list[str]]:
         for name in part.written_topics:
             inputs[name].update(part.topics)
     hops: list[list[str]] = []
-    topics, seen = set(topology.sub_topologies[number].topics), set[str]()
+    topics = set(topology.sub_topologies[number].topics)
+    seen = set[str]()
     while topics and len(hops) <= len(seen):
         hops.insert(0, sorted(topics))
         seen |= topics

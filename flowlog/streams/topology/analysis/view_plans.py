@@ -83,7 +83,9 @@ class _Planner:
         transactional_topics: Collection[str],
     ) -> None:
         self._transactional_topics = set(transactional_topics)
-        self._roots, self._writers, self._stored = roots, writers, stored
+        self._roots = roots
+        self._writers = writers
+        self._stored = stored
         self._hops = defaultdict[str, list[Node]](list)
         self._stores = defaultdict[str, list[str]](list)
         self._results: dict[str, Node] = {}
@@ -104,8 +106,10 @@ class _Planner:
         return {view: self._plan(view, gathered) for view in self._hops}
 
     def _plan(self, view: str, gathered: Collection[str]) -> ViewPlan:
-        flaw, obstacle = self._flaw(view, gathered), self._obstacles.get(view, _NONE)
-        hops, stores = tuple(self._hops[view]), tuple(self._stores[view])
+        flaw = self._flaw(view, gathered)
+        obstacle = self._obstacles.get(view, _NONE)
+        hops = tuple(self._hops[view])
+        stores = tuple(self._stores[view])
         return ViewPlan(view in gathered, flaw.reason, hops, stores, obstacle.reason, flaw.remedy)
 
     def _wanted(self) -> set[str]:
@@ -197,7 +201,8 @@ class _Planner:
             | {table for step in task for table in step.tables_read}
             for task in tasks
         ]
-        fed, fed_stores = set[Node](), set[Node]()
+        fed = set[Node]()
+        fed_stores = set[Node]()
         left = set(range(len(tasks)))
         while True:
             readers = set(_readers((inside | fed) & other_hops))

@@ -82,7 +82,8 @@ class _Views:
         return flaws
 
     def _flaws_of(self, view: str, known: Mapping[str, ViewFlaw]) -> Iterator[ViewFlaw]:
-        plan, result = self._topology.view_plans.get(view), self._results[view]
+        plan = self._topology.view_plans.get(view)
+        result = self._results[view]
         if plan is not None and plan.flaw:
             yield ViewFlaw(plan.flaw, plan.remedy)
         if not result.emits_updates:
@@ -187,7 +188,8 @@ class _Views:
 
     def _awaited_topics(self, view: str) -> frozenset[str]:
         """The topics of a view's transactional sources; none if it cannot wait for them."""
-        plan, before = self._topology.view_plans.get(view), self._before[view]
+        plan = self._topology.view_plans.get(view)
+        before = self._before[view]
         roots = [root for root in self._in_task_of if root in before]
         if not (roots and plan and plan.is_gathered):
             return frozenset()

@@ -135,7 +135,8 @@ class Ways:
 
     def _rounds(self, edges: Edges, topic: str, goal: Place) -> Way:
         rounds: list[list[Hop]] = []
-        entries, topic_count = {topic}, sum(isinstance(place, str) for place in edges)
+        entries = {topic}
+        topic_count = sum(isinstance(place, str) for place in edges)
         # A loop that can be entered at two places is still there. No record passes more topics than these.
         while entries and len(rounds) < topic_count:
             by_topic = defaultdict[str, set[Place]](set)
@@ -176,7 +177,8 @@ def _holds_all_results(step: Node) -> bool:
 
 
 def _reached(start: Iterable[Place], after: Callable[[Place], Iterable[Place]]) -> set[Place]:
-    left, reached = list(start), set[Place]()
+    left = list(start)
+    reached = set[Place]()
     while left:
         if (place := left.pop()) not in reached:
             reached.add(place)
@@ -200,7 +202,8 @@ def _leading_to(goal: Place, edges: Edges) -> Edges:
 
 def _always_passed(edges: Edges, start: Place) -> dict[Place, set[Place]]:
     """By place, its dominators: the places that every path from the start to it has, itself included."""
-    passed, left = {start: {start}}, [start]
+    passed = {start: {start}}
+    left = [start]
     while left:
         place = left.pop()
         for later in edges[place]:

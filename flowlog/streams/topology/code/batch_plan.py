@@ -116,7 +116,8 @@ def plan_batches(topology: Topology, sub_topology: SubTopology) -> BatchPlan | N
 
 def _is_plain(source: Source) -> bool:
     """Whether its segment only decodes the records before the steps get them."""
-    root, topic = source.node, source.topic
+    root = source.node
+    topic = source.topic
     is_converted = any(
         isinstance(serde, Converted) for serde in (topic.key_serde, topic.value_serde)
     )

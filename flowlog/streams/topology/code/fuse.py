@@ -153,7 +153,8 @@ class Fuser(TimeWriter):
         """
         has_own_clock = self._shares_time and moves_time and not (is_repartition or route)
         topic = source.topic
-        self._step, self._input = source, UNREAD
+        self._step = source
+        self._input = UNREAD
         self._open("def run(messages, stream_time):")
         if has_own_clock:  # See `InputClock`.
             self._line("latest, cap = own_clock.time_ms, own_clock.cap_ms")
@@ -240,7 +241,9 @@ class Fuser(TimeWriter):
 
     def fuse_updates(self, table: OperatorNode) -> Segment:
         """`run(updates, stream_time)` over what a table emits."""
-        self._step, self._fail, self._has_rows = table, _FAIL_WITH_ROW, True
+        self._step = table
+        self._fail = _FAIL_WITH_ROW
+        self._has_rows = True
         self._open("def run(updates, stream_time):")
         self._line("message = None")
         self._line("headers = None")
@@ -278,7 +281,8 @@ class Fuser(TimeWriter):
 
     def fuse_results(self, node: Node) -> Segment:
         """`run(rows, stream_time)` over the results of a step that gathers."""
-        self._step, self._fail = node, _FAIL_WITH_ROW
+        self._step = node
+        self._fail = _FAIL_WITH_ROW
         self._late_at = "late_at"
         self._joined_at = "min(late_at, stream_time)" if self._has_marks else "late_at"
         self._open("def run(rows, stream_time):")
@@ -354,7 +358,8 @@ class Fuser(TimeWriter):
                 self._child(child, replace(cursor, is_shared=is_shared))
 
     def _child(self, child: Node, cursor: Cursor) -> None:
-        before, self._step = (self._step, self._input), child
+        before = (self._step, self._input)
+        self._step = child
         names = InputNames(cursor.key, cursor.value, cursor.time, cursor.headers, cursor.raw)
         self._input = None if child.written_topic else names
         if cursor.may_delete and cursor.value and (taker := cut_off_from_deletes(child)):
@@ -405,10 +410,12 @@ class Fuser(TimeWriter):
         for sink in sinks:
             key = self._key_in(sink.topic, "key")
             row = f"{key}, None, message.timestamp()[1], message.headers(), message"
-            self._step, self._input = _answers_for(sink), None
+            self._step = _answers_for(sink)
+            self._input = None
             with self._on_exception(self._fail if sink.topic.partitioner else None):
                 self._line(f"{self._append_to(sink.topic)}(({row}))")
-        self._step, self._input = source, None if sinks else UNREAD
+        self._step = source
+        self._input = None if sinks else UNREAD
         if len(sinks) + len(takers) < len(children) or (repartition and not is_sent):
             self._line("dropped(message)")
         if not takers and not is_sent:
@@ -446,7 +453,8 @@ class Fuser(TimeWriter):
         arguments = str(cursor.value)
         table = node.history or node.table or node.global_table
         if table is not None:
-            other, key = self._name_for("other"), cursor.key
+            other = self._name_for("other")
+            key = cursor.key
             if node.global_key is not None:
                 key = f"{self._constant('global_key', node.global_key)}({cursor.value})"
             elif node.is_as_of:
@@ -461,7 +469,8 @@ class Fuser(TimeWriter):
             else:
                 lookup = self._lookup_in(table)
                 self._line(f"{other}, row_ms = {lookup}({key})")
-                step, lead_ms = self._constant("join", node), f"row_ms - {cursor.time}"
+                step = self._constant("join", node)
+                lead_ms = f"row_ms - {cursor.time}"
                 is_newer = f"row_ms > {cursor.time} and {other} is not None"
                 self._line(f"if {is_newer}: newer_row({step}, {lead_ms})")
                 if node.table.mirrors_topic:
@@ -522,18 +531,21 @@ class Fuser(TimeWriter):
 
     def _after_function(self, node: Node, cursor: Cursor) -> None:
         """Emit what a function returned: a value, `fl.rec`, a tombstone, or None for nothing."""
-        depth, late_at = self._indent, self._late_at
+        depth = self._indent
+        late_at = self._late_at
         cursor = replace(cursor, raw=None, serde=node.value_serde, may_delete=True)
         if node.reuses_results:
             cursor = replace(cursor, is_shared=True)
         if node.children:
             self._open(f"if {cursor.value} is not None:")
             step_time = self._step_time(node) if may_backdate(node) else ""
-            before, cursor = cursor, self._unpack_rec(node, cursor, step_time)
+            before = cursor
+            cursor = self._unpack_rec(node, cursor, step_time)
             if step_time:
                 self._late_at = self._time_behind(step_time, before, cursor, late_at)
         self._children(node, cursor)
-        self._indent, self._late_at = depth, late_at
+        self._indent = depth
+        self._late_at = late_at
 
     def _unpack_rec(self, node: Node, cursor: Cursor, step_time: str) -> Cursor:
         key, time, headers = (self._name_for(part) for part in ("key", "time", "headers"))
@@ -611,7 +623,8 @@ class Fuser(TimeWriter):
         Always directly follows a table: `raw` and `old` are the row's new and old bytes.
         """
         outside = self._indent
-        key, change = self._name_for("key"), self._name_for("change")
+        key = self._name_for("key")
+        change = self._name_for("change")
         keys = _known(node.key_serde, node)
         regroup = regrouper(node.name, node.key_of, keys=keys, rows=node.row_serde)
         function = self._constant("regroup", regroup)
@@ -623,7 +636,8 @@ class Fuser(TimeWriter):
 
     def _change(self, node: ChangeStepNode, cursor: Cursor) -> None:
         outside = self._indent
-        key, change = self._name_for("key"), self._name_for("change")
+        key = self._name_for("key")
+        change = self._name_for("change")
         function = self._constant("changer", node.changer())
         self._changers[function] = node
         given = (
@@ -642,7 +656,8 @@ class Fuser(TimeWriter):
         Always directly follows a table, like `_regroup`.
         """
         outside = self._indent
-        key, subscription = self._name_for("key"), self._name_for("subscription")
+        key = self._name_for("key")
+        subscription = self._name_for("subscription")
         function = self._constant(
             "subscriptions", subscriber(node.name, node.foreign_key, node.row_serde)
         )
@@ -728,7 +743,8 @@ class Fuser(TimeWriter):
         self._line(f"keyless({self._constant('step', node.name)})")
         self._close()
         self._open("else:")
-        sent, readers = self._late_at, [child for child in node.children if leads_to_state(child)]
+        sent = self._late_at
+        readers = [child for child in node.children if leads_to_state(child)]
         self._unless_ahead(cursor, readers)
         verdicts = [cursor.is_ahead]
         if not self._has_marks:
@@ -760,7 +776,8 @@ class Fuser(TimeWriter):
         self._indent = outside
 
     def _mark_delete(self, cursor: Cursor) -> Cursor:
-        headers, mark = self._name_for("headers"), self._constant("with_delete", with_delete)
+        headers = self._name_for("headers")
+        mark = self._constant("with_delete", with_delete)
         is_gone = f"{cursor.value} is Tombstone" if cursor.value else f"{cursor.raw} is None"
         self._line(f"{headers} = {mark}({cursor.headers}) if {is_gone} else {cursor.headers}")
         return replace(cursor, headers=headers)
@@ -864,7 +881,8 @@ class Fuser(TimeWriter):
         """Like `_own_value`, but a tombstone becomes None for a function that takes deletes."""
         if not (node.takes_deletes and cursor.may_delete):
             return self._own_value(cursor)
-        outside, name = self._indent, self._name_for("value")
+        outside = self._indent
+        name = self._name_for("value")
         self._line(f"{name} = None")
         cursor = self._own_value(cursor)
         self._line(f"{name} = {cursor.value}")
@@ -881,7 +899,8 @@ class Fuser(TimeWriter):
             if serde.encode_compactly is not None:
                 return f"{self._constant('as_lists', with_arrays_as_lists)}({raw})"
             return raw
-        cursor, watch = self._decode(cursor), subclass_watch(topic)
+        cursor = self._decode(cursor)
+        watch = subclass_watch(topic)
         encode = self._constant("encode", watch.encode)
         if watch.plain_class is not None:
             is_plain = f"type({cursor.value}) is {self._constant('declared', watch.plain_class)}"

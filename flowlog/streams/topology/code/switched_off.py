@@ -39,7 +39,8 @@ def without_steps(topology: Topology, off: frozenset[Node], checks: RecordChecks
         )
 
     def stage_of(sub: SubTopology, stage: Stage) -> Stage:
-        node, fuser = stage.node, PartialFuser(stage.node.name, topology, sub, off, checks)
+        node = stage.node
+        fuser = PartialFuser(stage.node.name, topology, sub, off, checks)
         if stage.segment is None or node in off:
             return replace(stage, segment=None)
         return replace(stage, segment=fuser.fuse_stage(node))
@@ -74,7 +75,8 @@ class PartialFuser(Fuser):
             has_marks=any(source.is_repartition for source in sub_topology.sources),
             shares_time=sub_topology.shares_time,
         )
-        self._off, self._checks = off, checks or {}
+        self._off = off
+        self._checks = checks or {}
         self._unread = {
             source.topic.name for sub in parts for source in sub.entries if source.node in off
         }
@@ -105,7 +107,8 @@ class PartialFuser(Fuser):
             self._line("pass")
             return
         if child.takes_replays:
-            before, self._step = (self._step, self._input), child
+            before = (self._step, self._input)
+            self._step = child
             self._input = InputNames(
                 cursor.key, cursor.value, cursor.time, cursor.headers, cursor.raw
             )

@@ -72,7 +72,8 @@ class TimeWriter(CodeWriter):
         self, node: Node, before: Cursor, cursor: Cursor, step_time: str, late_at: str
     ) -> Cursor:
         """Check a time that a function has set. An earlier one switches its `step_time` on, if it has one."""
-        is_ahead, check = self._name_for("is_ahead"), self._ahead_check(node.name)
+        is_ahead = self._name_for("is_ahead")
+        check = self._ahead_check(node.name)
         self._line(f"{is_ahead} = {before.is_ahead or False}")
         self._open(f"if {cursor.time} != {before.time}:")
         self._check_unit(node, cursor)
@@ -102,7 +103,8 @@ class TimeWriter(CodeWriter):
         self, clock: str, cursor: Cursor, owner: str | None, condition: str = "", is_ahead: str = ""
     ) -> str:
         """Move a clock unless the time is too far ahead; return the variable that says so."""
-        check, time = self._ahead_check(owner), cursor.time
+        check = self._ahead_check(owner)
+        time = cursor.time
         is_ahead = is_ahead or self._name_for("is_ahead")
         self._line(f"{is_ahead} = False")
         self._open(f"if {condition}{time} > {clock}:")
@@ -128,7 +130,8 @@ class TimeWriter(CodeWriter):
         """Tell the readers of a repartition topic if one of these variables is true."""
         if not any(verdicts):
             return cursor
-        headers, mark = self._name_for("headers"), self._constant("ahead_header", AHEAD_HEADER)
+        headers = self._name_for("headers")
+        mark = self._constant("ahead_header", AHEAD_HEADER)
         self._line(f"{headers} = {cursor.headers}")
         is_ahead = " or ".join(filter(None, verdicts))
         self._line(f"if {is_ahead}: {headers} = [*({headers} or ()), {mark}]")
@@ -141,7 +144,8 @@ class TimeWriter(CodeWriter):
         """
         if not gets_ahead(source.children):
             return cursor
-        is_ahead, mark = self._name_for("is_ahead"), self._constant("ahead_header", AHEAD_HEADER)
+        is_ahead = self._name_for("is_ahead")
+        mark = self._constant("ahead_header", AHEAD_HEADER)
         self._line(f"{is_ahead} = {cursor.is_ahead or False}")
         self._open(f"if headers and {mark} in headers:")
         self._line(f"headers = [header for header in headers if header != {mark}] or None")
@@ -162,7 +166,8 @@ class TimeWriter(CodeWriter):
         """Write the line that reads the mark of `_gathered_time` from a step's results."""
         if not _passes_ahead_on(node):
             return cursor
-        is_ahead, mark = self._name_for("is_ahead"), self._constant("ahead_mark", AheadMark)
+        is_ahead = self._name_for("is_ahead")
+        mark = self._constant("ahead_mark", AheadMark)
         self._line(f"{is_ahead} = type(late_at) is {mark}")
         return replace(cursor, is_ahead=is_ahead)
 

@@ -101,7 +101,8 @@ def with_former_lists(
         return with_unbounded_places(stored, unbounded) if unbounded else stored
 
     def decode(stored: bytes) -> Any:
-        state, unbounded = serde.decode(stored), unbounded_places(stored)
+        state = serde.decode(stored)
+        unbounded = unbounded_places(stored)
         for path, steps, maxlen in former:
             if path not in unbounded:
                 state = _bounded(state, steps, maxlen)

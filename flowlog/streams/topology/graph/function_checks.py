@@ -60,7 +60,8 @@ def fits(given: Any, wanted: Any) -> bool:
         return all(fits(part, wanted) for part in typing.get_args(given))
     if _is_union(wanted):
         return any(fits(given, part) for part in typing.get_args(wanted))
-    given, wanted = class_of(given), class_of(wanted)
+    given = class_of(given)
+    wanted = class_of(wanted)
     if given is None or wanted is None or (given is int and wanted in (float, complex)):
         return True
     try:
@@ -132,7 +133,8 @@ def _check_others(
     function: Function, parameters: Sequence[Parameter], injectable: Sequence[type]
 ) -> None:
     """Check the parameters after the values: each is injected by annotation or has a default."""
-    may_follow, seen = True, set[Any]()
+    may_follow = True
+    seen = set[Any]()
     for parameter in parameters:
         if parameter.is_variadic:
             continue

@@ -100,7 +100,8 @@ def index_part(table: str, row: DataType, by: IndexedBy) -> IndexPart:
     Raises ConfigError if the rows have no such field, or if its values have no order.
     """
     if callable(by):
-        read, value_type = by, _result_type(by)
+        read = by
+        value_type = _result_type(by)
     elif isinstance(by, str):
         read, value_type = _field_reader(table, row, by)
     else:
@@ -132,7 +133,8 @@ def _result_type(function: Callable[[Any], Any]) -> DataType:
 
 def _field_reader(table: str, row: DataType, path: str) -> tuple[Callable[[Any], Any], DataType]:
     names = path.split(".") if path else []
-    value_type, is_always_there = row, bool(names)
+    value_type = row
+    is_always_there = bool(names)
     for name in names:
         members = members_of(value_type)
         fields = [member_field for member in members for member_field in member.fields]

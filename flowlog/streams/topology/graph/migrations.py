@@ -41,7 +41,9 @@ def chained(
 
     Oldest first. Raises TopologyError unless they lead to the state's type, one after the other.
     """
-    left, wanted, seen = list(migrations), state.type, {TypeForm.of(state).id: state.type}
+    left = list(migrations)
+    wanted = state.type
+    seen = {TypeForm.of(state).id: state.type}
     chain: list[StateMigration] = []
     while left:
         migration = next((candidate for candidate in left if candidate.new.type == wanted), None)

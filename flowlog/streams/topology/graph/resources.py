@@ -76,7 +76,8 @@ def read_resource(
             code="TYPE_UNKNOWN",
             hint="annotate its result: -> Client, or -> Iterator[Client] if it yields",
         )
-    needs, may_follow = [], True
+    needs = []
+    may_follow = True
     for parameter in parameters_of(function, hints) or ():
         if parameter.is_resource and may_follow and parameter.is_positional:
             needs.append(find_resource(earlier, parameter, f"resource {name}").name)

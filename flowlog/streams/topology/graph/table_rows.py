@@ -78,7 +78,9 @@ def regrouper(
     step: str, key_of: Callable[[Any], Any], *, keys: Serde[Any], rows: Serde[Any]
 ) -> Callable[[Any, Any], Iterable[tuple[bytes, RawChange]]]:
     """A function from a row's bytes now and before to changes under the new keys."""
-    key_of, encode, decode = repeatable(step, key_of), keys.encode, rows.decode
+    key_of = repeatable(step, key_of)
+    encode = keys.encode
+    decode = rows.decode
 
     def group_of(row: bytes) -> bytes | None:
         group = key_of(decode(row))
@@ -111,7 +113,8 @@ def subscriber(
     step: str, foreign_key: Callable[[Any], bytes | None], rows: Serde[Any]
 ) -> Callable[..., Iterable[tuple[bytes, Subscription]]]:
     """A function from a row's change to the subscriptions for the other table's partitions."""
-    foreign_key_of, decode = repeatable(step, foreign_key), rows.decode
+    foreign_key_of = repeatable(step, foreign_key)
+    decode = rows.decode
 
     def subscriptions(
         key: bytes,

@@ -89,7 +89,8 @@ class Channel(Topic[Any, Any]):
         super().__init__(
             replaced.name, key_serde=replaced.key_serde, value_serde=replaced.value_serde
         )
-        self.carrier, self.changelog = carrier, changelog
+        self.carrier = carrier
+        self.changelog = changelog
 
 
 def subclass_watch(topic: Topic[Any, Any]) -> SubclassWatch:

@@ -28,7 +28,8 @@ def in_order(roots: Iterable[Node]) -> list[Node]:
 
 def _note_readers(roots: Iterable[Node], readers: dict[Node, list[Node]]) -> None:
     """Collect, for each table, the steps that look values up in it."""
-    left, seen = list(roots), set[Node]()
+    left = list(roots)
+    seen = set[Node]()
     while left:
         node = left.pop()
         if node not in seen:
@@ -88,7 +89,8 @@ def reaches(node: Node, other: Node) -> bool:
 
 def reachable(start: Iterable[Node], neighbours: Callable[[Node], Iterable[Node]]) -> set[Node]:
     """These steps, their neighbours, the neighbours of those, and so on."""
-    left, reached = list(start), set[Node]()
+    left = list(start)
+    reached = set[Node]()
     while left:
         if (node := left.pop()) not in reached:
             reached.add(node)

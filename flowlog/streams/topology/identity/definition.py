@@ -153,14 +153,17 @@ def define(
     own = sorted(topic.name for topic in topology.internal_topics)
     if not own:
         return Definition()
-    stores, inputs, watched = {}, {}, set(own)
+    stores = {}
+    inputs = {}
+    watched = set(own)
     keys = {
         connector.name: origin_of(connector.info.keyed_by)
         for connector in topology.connectors
         if connector.kind == "source" and connector.info.keyed_by is not None
     }
     for sub_topology in topology.sub_topologies:
-        facts, code = wiring_of(sub_topology), code_checksums(sub_topology)
+        facts = wiring_of(sub_topology)
+        code = code_checksums(sub_topology)
         watched |= topology.topics_before(sub_topology)
         for node in sub_topology.stores:
             store = _define_store(node, facts[node.name], code[node.name], keys)
@@ -213,7 +216,8 @@ def wiring_of(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
 def _define_store(
     node: StoreNode, facts: tuple[str, ...], codes: list[str], keys: Mapping[str, str]
 ) -> StoreDefinition:
-    form, aggregation = state_form(node), node.folding.aggregation if node.folding else None
+    form = state_form(node)
+    aggregation = node.folding.aggregation if node.folding else None
     has_type = (form or node.is_table) and aggregation is None
     migrations = {
         migration.id: state_form(node, migration.old) for migration in node.migrations if form

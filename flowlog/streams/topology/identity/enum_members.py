@@ -61,7 +61,8 @@ def enums_of_app(topology: Topology) -> Enums:
 def doubtful_renames(before: Enums, now: Enums) -> Iterator[str]:
     """The members that may have been renamed in place, or renamed and moved by a new member."""
     for name in before.keys() & now.keys():
-        old, new = before[name], now[name]
+        old = before[name]
+        new = now[name]
         added = {value: member for member, value in new.items() if member not in old}
         if not any(_moves(old, new)) and added.keys() - old.values():
             for member, value in old.items():

@@ -46,7 +46,8 @@ def form_change(before: str, now: str, *, subtracts: bool = False) -> str:
     for part, old, new in zip(_PARTS, before.split(), now.split(), strict=False):
         if old != new and not (part == "keys" and {old, new} <= _TEXTS.keys()):
             return f"{part} changed from {old} to {new}"
-    removed, added = _fields(before) - _fields(now), _fields(now) - _fields(before)
+    removed = _fields(before) - _fields(now)
+    added = _fields(now) - _fields(before)
     if removed and added:  # Probably a rename: the values would be reset to the default.
         return f"field {min(removed)} was replaced by {min(added)}"
     if subtracts and added and _fields(before):

@@ -74,7 +74,8 @@ def edited_names(old: Checksums, new: Checksums) -> list[str]:
     Code that only one side has is no edit by itself: it is a new field, or its caller has changed.
     """
     if old and new and ALL_ELSE in {*old, *new}:
-        old, new = _joined(old), _joined(new)
+        old = _joined(old)
+        new = _joined(new)
     renamed = defaultdict[str, list[str]](list)
     for name, checksums in new.items():
         if (member := _member_of_other_class(name, old)) is not None:

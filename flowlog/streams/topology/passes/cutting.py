@@ -34,7 +34,8 @@ def group_sources(app: Compilation) -> None:
     parts: list[tuple[list[Root], set[object]]] = []
     for root in roots:
         steps = steps_in_task(root, app.written_behind(root))
-        members, stores = [root], set[object](step for step in steps if step.has_store)
+        stores = set[object](step for step in steps if step.has_store)
+        members = [root]
         stores |= {table for step in steps for table in step.tables_read}
         if isinstance(root.topic, Channel):
             stores.add(root.topic.carrier)
@@ -43,7 +44,8 @@ def group_sources(app: Compilation) -> None:
             if part[1].isdisjoint(stores):
                 separate.append(part)
             else:
-                members, stores = part[0] + members, part[1] | stores
+                members = part[0] + members
+                stores = part[1] | stores
         parts = [*separate, (members, stores)]
     order = {root: index for index, root in enumerate(roots)}
     groups = [sorted(members, key=order.__getitem__) for members, _ in parts]

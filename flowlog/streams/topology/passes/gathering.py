@@ -39,7 +39,8 @@ def gather_views(app: Compilation) -> None:
     """Replace the repartition topics of the gathered views by channels, or by nothing."""
     if app.needless_repartitions:
         return  # A single run on one partition shows its results only at the end.
-    stored, transactional = app.topology.stored_views, app.topology.transactional_topics()
+    stored = app.topology.stored_views
+    transactional = app.topology.transactional_topics()
     plans = plan_views(app.roots, app.steps, app.repartitions, stored, transactional)
     app.update(view_plans=plans)
     gathered_hops = {hop for plan in plans.values() if plan.is_gathered for hop in plan.hops}

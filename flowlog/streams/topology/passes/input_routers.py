@@ -55,7 +55,8 @@ def with_placement(topology: Topology, placement: Placement) -> Topology:
     """
     if placement == topology.placement:
         return topology
-    parts, routes = list(topology.sub_topologies), dict[str, str]()
+    parts = list(topology.sub_topologies)
+    routes = dict[str, str]()
     for part in topology.sub_topologies:
         names = set(routable_inputs(part)).difference(placement.direct)
         if not names:
@@ -114,7 +115,8 @@ def _behind_routers(
     part: SubTopology, routes: dict[str, str], *, keeps_delays: bool
 ) -> SubTopology:
     """Its code is generated again, because marks now move its time."""
-    written, sources = part.destinations, []
+    written = part.destinations
+    sources = []
     for source in part.sources:
         topic = source.topic
         if not source.is_repartition:
@@ -157,7 +159,8 @@ class _RouterFuser(Fuser):
     """The code generator for a router."""
 
     def fuse(self, node: RouterNode, route: Topic[Any, Any]) -> Segment:
-        self._step, self._input = node, UNREAD
+        self._step = node
+        self._input = UNREAD
         self._open("def run(messages, stream_time):")
         self._loop("for message in messages:")
         self._open("try:")

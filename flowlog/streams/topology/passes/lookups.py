@@ -65,7 +65,8 @@ def load_looked_up_files_first(app: Compilation) -> None:
     A computed table gets its rows in the order of time. Without `ts=` they would have the time at which
     they are read, and no older record would find them.
     """
-    joins, connectors = dict(_lookups(app)), app.topology.connectors
+    joins = dict(_lookups(app))
+    connectors = app.topology.connectors
     of_sinks = {
         connector.topic.name
         for connector in connectors

@@ -103,7 +103,8 @@ def _delays(node: Node) -> bool:
 
 def _check_order(topology: Topology, written: Repartition) -> None:
     """Records in a loop are not sorted, so on a backlog they can be hours out of order."""
-    after, name = steps_after(written.node), written.node.name
+    after = steps_after(written.node)
+    name = written.node.name
     if written.delay_ms is not None or not topology.is_in_loop(written.topic.name):
         return
     if not (steps := [node for node in after if node.needs_order]):

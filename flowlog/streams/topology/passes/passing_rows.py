@@ -34,7 +34,8 @@ def _name(steps: Collection[Node]) -> str:
 
     A store may have the name of the step before it.
     """
-    by_name, (of_store, of_rows) = attrgetter("name"), UNREPORTED_SUFFIXES
+    by_name = attrgetter("name")
+    of_store, of_rows = UNREPORTED_SUFFIXES
     if stores := [step for step in steps if step.has_store]:
         return min(stores, key=by_name).name + of_store
     return min((step for step in steps if step.carries_rows), key=by_name).name + of_rows
@@ -43,7 +44,8 @@ def _name(steps: Collection[Node]) -> str:
 def _gets_passing_rows(step: Node, here: Collection[Node]) -> bool:
     if step.rows and step.rows.pair_serde:  # The condition of a join gets pairs.
         return any(map(_retracts, step.parents))
-    left, seen = list(step.parents), set[Node]()
+    left = list(step.parents)
+    seen = set[Node]()
     while left:
         if (node := left.pop()) in seen or not _retracts(node):
             continue

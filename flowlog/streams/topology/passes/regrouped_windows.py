@@ -29,7 +29,8 @@ _SEVERAL_TIMES: Final = (
 
 def match_regrouped_windows(app: Compilation) -> None:
     """Set `FoldNode.takes_windows` and `KeyNode.moves_to_window_start`, or else warn."""
-    folds, key_steps = app.steps_of(WindowedFoldNode), app.steps_of(KeyNode)
+    folds = app.steps_of(WindowedFoldNode)
+    key_steps = app.steps_of(KeyNode)
     rekeyings: dict[WindowedFoldNode, set[Node | None]] = {}
     for fold in folds:
         if fold.folds_rows:

@@ -63,8 +63,10 @@ def warn_of_borrowed_time(app: Compilation) -> None:
 
 
 def _sub_topology(app: Compilation, number: int) -> SubTopology:
-    roots, readers = app.parts[number], app.readers
-    repartitions, is_views_task = app.written_behind(roots[0]), isinstance(roots[0].topic, Channel)
+    roots = app.parts[number]
+    readers = app.readers
+    repartitions = app.written_behind(roots[0])
+    is_views_task = isinstance(roots[0].topic, Channel)
     steps = app.steps_behind(roots)
     if is_views_task:
         steps = list(with_held_rows(steps))

@@ -22,7 +22,8 @@ def kept_stores(topology: Topology, recomputed: Collection[str]) -> frozenset[st
     Not kept are the stores after a recomputed one, the stores before those, which have to emit their
     history again, and the tables that are derived from the rows of any of them.
     """
-    steps, stores = all_steps(topology), [node for _, node in topology.stores()]
+    steps = all_steps(topology)
+    stores = [node for _, node in topology.stores()]
 
     def readers(node: Node) -> list[Node]:
         return [*node.children, *(step for step in steps if node in step.tables_read)]

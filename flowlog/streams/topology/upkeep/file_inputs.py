@@ -29,10 +29,13 @@ class FileInputs:
             if isinstance(connector, DeclaredSource)
             and isinstance(connector.source, CorrectedSource)
         }
-        self.tables, self.looked_up, self._ordered = set[str](), set[str](), set[str]()
+        self.tables = set[str]()
+        self.looked_up = set[str]()
+        self._ordered = set[str]()
         self.held = set[Node]()
         if self.sources:
-            self._steps, self._upstream = all_steps(topology), Upstream(topology)
+            self._steps = all_steps(topology)
+            self._upstream = Upstream(topology)
             self._find_tables(topology)
             self._find_lookups()
             self._find_held(topology)

@@ -98,7 +98,8 @@ class IndexDigest:
 
         Libraries put many objects into a class. These do not make the digest incomplete.
         """
-        was_complete, members = self.is_complete, []
+        was_complete = self.is_complete
+        members = []
         for base in (ancestor for ancestor in cls.__mro__ if not _is_of_library(ancestor)):
             for name, member in sorted(vars(base).items()):
                 if isinstance(member, property | cached_property):

@@ -30,9 +30,11 @@ class TableIndexer:
     """The `RowIndexer` that computes one secondary index's sortable values for the state store."""
 
     def __init__(self, node: StoreNode, index: TableIndex) -> None:
-        self._node, self._index = node, index
+        self._node = node
+        self._index = index
         self._decode = node.result_serde.decode
-        self.begin, self.end = node.layout.main.begin, node.layout.main.end
+        self.begin = node.layout.main.begin
+        self.end = node.layout.main.end
 
     @cached_property
     def id(self) -> bytes:
@@ -48,7 +50,8 @@ class TableIndexer:
 
         With a function it includes the name, so that a user can force a new build.
         """
-        node, index = self._node, self._index
+        node = self._node
+        index = self._index
         aggregation = node.folding.aggregation if node.folding else None
         serde = node.state_serde if index.is_of_state else node.result_serde
         return IndexDigest(

@@ -22,7 +22,8 @@ from flowlog.streams.topology.topology import SubTopology, Topology
 def routes(sub_topology: SubTopology, sources: Iterable[Node]) -> Iterator[tuple[Node, bool]]:
     """The task's steps from these sources on, and whether each gets the source's values there."""
     writers = {written.node for written in sub_topology.writes}
-    left, seen = [(source, True) for source in sources], set[tuple[Node, bool]]()
+    left = [(source, True) for source in sources]
+    seen = set[tuple[Node, bool]]()
     while left:
         if (route := left.pop()) not in seen:
             seen.add(route)
@@ -73,7 +74,8 @@ def steps_done(
         # A table's outputs follow its rows, and each switch corrects them.
         return frozenset(own).union(*map(owed, () if node.folding else node.children))
 
-    done, left = set[Node](), [step]
+    done = set[Node]()
+    left = [step]
     while left:
         node = left.pop()
         if True not in owed(node):
@@ -125,7 +127,8 @@ class _ReplayFuser(PartialFuser):
     """The code generator for a segment that begins at the step of a dead letter."""
 
     def fuse(self, step: Node, serde: Serde[Any] | None) -> Segment:
-        self._step, self._fail = step, "fail(error, message, (key, raw, time))"
+        self._step = step
+        self._fail = "fail(error, message, (key, raw, time))"
         self._open("def run(rows, stream_time):")
         self._loop("for key, raw, time, message, headers in rows:")
         self._open("try:")

@@ -29,7 +29,8 @@ class BatchTransaction:
     """A transaction that writes whole record batches and a group's offsets with the direct client."""
 
     def __init__(self, producer: TransactionalProducer, group: str) -> None:
-        self._producer, self._group = producer, group
+        self._producer = producer
+        self._group = group
         self._topics: dict[str, TopicBatches] = {}
 
     def write(self, part: Partition, *rows: OutRow) -> None:
@@ -53,7 +54,8 @@ class BatchTransaction:
         _finish(self._producer.commit)
 
     def _batches(self, part: Partition) -> TopicBatches:
-        producer, known = self._producer, self._topics.get(part.topic)
+        producer = self._producer
+        known = self._topics.get(part.topic)
         if known is not None:
             if part.number < known.partition_count:
                 return known

@@ -197,7 +197,8 @@ class DirectInput(ClusterInput):
     def entry_for(self, commit: Committed) -> OffsetEntry:
         """The commit with the leader epoch of the last record that it covers."""
         part = commit.topic, commit.partition
-        last, epoch = self._commits.get(part), self._fetcher.epoch_before(part, commit.offset)
+        last = self._commits.get(part)
+        epoch = self._fetcher.epoch_before(part, commit.offset)
         if epoch < 0 and last is not None and last.offset == commit.offset:
             epoch = last.leader_epoch
         self._commits[part] = OffsetEntry(*part, commit.offset, commit.metadata, epoch)
@@ -209,7 +210,8 @@ class DirectInput(ClusterInput):
 
     def current_membership(self) -> Identity | None:
         """`membership` with the newest epoch, unless the group has dropped that member."""
-        last, newest = self.membership, self._member.identity
+        last = self.membership
+        newest = self._member.identity
         is_same = self.is_incremental and last is not None and last.member_id == newest.member_id
         return newest if is_same else last
 

@@ -106,10 +106,12 @@ class DirectSender:
         self, producer: Producer, is_stopping: Callable[[], bool], *, linger_ms: int
     ) -> None:
         settings = self._settings = producer.brokers.settings
-        self._producer, self._is_stopping = producer, is_stopping
+        self._producer = producer
+        self._is_stopping = is_stopping
         self._linger_s = settings.number("linger.ms", linger_ms) / 1000
         self._queue_bytes = settings.number("queue.buffering.max.kbytes", QUEUE_KBYTES) << 10
-        self._throttle, self._ration = CommitThrottle(), QuotaRation()
+        self._throttle = CommitThrottle()
+        self._ration = QuotaRation()
         self._limits = KnownLimits(Cluster(settings))
         self._topics: dict[str, TopicBatches] = {}
         self._kept_bytes = 0
@@ -121,7 +123,8 @@ class DirectSender:
         """The error that each send or commit raises, until `roll_back`."""
         self._idle_wait_s = _IDLE_WAIT_S
         self._lock = threading.Lock()
-        self._has_work, self._is_closed = threading.Event(), threading.Event()
+        self._has_work = threading.Event()
+        self._is_closed = threading.Event()
         self._thread: threading.Thread | None = None
 
     # Rows
@@ -188,7 +191,8 @@ class DirectSender:
 
         A partitioner may choose a partition that is newer than the producer's metadata.
         """
-        producer, brokers = self._producer, self._producer.brokers
+        producer = self._producer
+        brokers = self._producer.brokers
         fresh_count = brokers.metadata_count + 2  # The next response may be under way already.
 
         def is_known() -> bool:
@@ -218,7 +222,9 @@ class DirectSender:
     def _hand_over(self) -> None:
         for batches in self._topics.values():
             batches.hand_over()
-        self._kept_bytes, self._due_s, self._handed_over_s = 0, inf, time.monotonic()
+        self._handed_over_s = time.monotonic()
+        self._kept_bytes = 0
+        self._due_s = inf
 
     def _make_room(self) -> None:
         """Wait until the queue is within its limit, or the worker stops.
@@ -334,7 +340,8 @@ class DirectSender:
             except ClientError as error:
                 if error.code not in _STALE:
                     raise
-                stale, membership = membership, member.current_membership()
+                stale = membership
+                membership = member.current_membership()
                 if membership is None or membership[1] != stale[1] or membership[2] <= stale[2]:
                     raise
 
@@ -368,7 +375,9 @@ class DirectSender:
             if (error := self._producer.error) is not None:
                 self._is_limit(error)
             self._topics.clear()
-            self._kept_bytes, self._due_s, self._failure = 0, inf, None
+            self._kept_bytes = 0
+            self._due_s = inf
+            self._failure = None
             self._producer.reset()
             self._abort(ABORT_WAIT_S)
             self._limits.learn()
@@ -445,7 +454,8 @@ class DirectTransactionalSender(DirectSender):
         fixed_id: str = "",
     ) -> None:
         self.transactional_id = fixed_id or producer_rules.new_transactional_id(app)
-        self._begun_s, self._timeout_s = inf, producer_rules.transaction_timeout_ms(settings) / 1000
+        self._begun_s = inf
+        self._timeout_s = producer_rules.transaction_timeout_ms(settings) / 1000
         producer = _transactional_producer(settings, self.transactional_id)
         try:
             super().__init__(producer, is_stopping, linger_ms=producer_rules.TRANSACTION_LINGER_MS)
@@ -483,7 +493,8 @@ class DirectTransactionalSender(DirectSender):
             self._begun_s = time.monotonic()
 
     def _end(self) -> None:
-        begun_s, self._begun_s = self._begun_s, inf
+        begun_s = self._begun_s
+        self._begun_s = inf
         was_throttled = self._producer.brokers.was_throttled(begun_s)
         used_share = (time.monotonic() - begun_s) / self._timeout_s
         self._ration.note_transaction(used_share, was_throttled=was_throttled)

@@ -32,11 +32,13 @@ class TopicBatches:
     ) -> None:
         """`sticky_s`: how long rows without a key go to the same partition."""
         self.partition_count = partition_count
-        self._producer, self._topic = producer, topic
+        self._producer = producer
+        self._topic = topic
         self._body_bytes_max = record_bytes_max - HEADER_BYTES
         self._batcher = codec.Batcher(partition_count, min(batch_bytes, record_bytes_max))
         self._sticky_s = sticky_s
-        self._keyless, self._keyless_until_s = random.randrange(partition_count), 0.0
+        self._keyless = random.randrange(partition_count)
+        self._keyless_until_s = 0.0
 
     @property
     def size_bytes(self) -> int:
@@ -65,7 +67,8 @@ class TopicBatches:
 
     def _giants(self, rows: Sequence[Any]) -> list[Refused]:
         """The rows that are too large even for a batch of their own, each with its error."""
-        batcher, refused = codec.Batcher(1, 1), []
+        batcher = codec.Batcher(1, 1)
+        refused = []
         for row in rows:
             batcher.add([row], 0, 0)
             if (size_bytes := batcher.size_bytes) > self._body_bytes_max:

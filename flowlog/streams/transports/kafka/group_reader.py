@@ -242,11 +242,14 @@ class GroupReader(ClusterInput):
     def _split(self, messages: Sequence[Any]) -> Polled:
         polled = Polled()
         batch: list[Any] = []
-        last_topic, last_partition = None, -1
+        last_topic = None
+        last_partition = -1
         for message in messages:
-            topic, partition = message.topic(), message.partition()
+            topic = message.topic()
+            partition = message.partition()
             if topic != last_topic or partition != last_partition or message.error() is not None:
-                last_topic, last_partition = topic, partition
+                last_topic = topic
+                last_partition = partition
                 if message.error() is not None:
                     self._handle_event(message, polled)
                     last_topic = None
@@ -329,7 +332,8 @@ class GroupReader(ClusterInput):
 
     def _raise_callback_error(self) -> None:
         if self._callback_error is not None:
-            error, self._callback_error = self._callback_error, None
+            error = self._callback_error
+            self._callback_error = None
             raise error
 
 

@@ -84,7 +84,9 @@ class LeaderWatch:
             current_s[part] = max(known_s, answered_s) if leaders_end <= end else known_s
             if now_s - current_s[part] > WARN_S > now_s - self._checked_s:
                 log.warning(CUT_OFF, *part, now_s - current_s[part], extra=RARELY)
-        self._seen_ends, self._checked_s, self._current_s = seen_ends, now_s, current_s
+        self._seen_ends = seen_ends
+        self._checked_s = now_s
+        self._current_s = current_s
         if seen_ends and self._thread is None:
             self._thread = threading.Thread(target=self._work, name="flowlog-leaders", daemon=True)
             self._thread.start()
@@ -128,15 +130,18 @@ class LeaderWatch:
     def _keep_asking(self) -> None:
         from confluent_kafka import TopicCollection
 
-        admin, reconnect_s = self._cluster.new_admin(), inf
+        admin = self._cluster.new_admin()
+        reconnect_s = inf
         next_lookup_s = -inf
         for retries_late in cycle((True, False)):
-            parts, now_s = set(self._seen_ends), time.monotonic()
+            parts = set(self._seen_ends)
+            now_s = time.monotonic()
             late = {
                 part for part in parts if self._answers.get(part, (0, -inf))[1] < now_s - 2 * ASK_S
             }
             if now_s > reconnect_s:  # See `Cluster.reconnect`.
-                admin, reconnect_s = self._cluster.new_admin(), inf
+                admin = self._cluster.new_admin()
+                reconnect_s = inf
             patience_s = RECONNECT_S + 2 * self._cluster.connect_s
             reconnect_s = min(reconnect_s, now_s + patience_s) if late else inf
             self._ask(admin, parts - late)
@@ -156,7 +161,8 @@ class LeaderWatch:
 
         if threading.current_thread() is self._thread:
             self._admin = admin
-        asked_s, futures = time.monotonic(), {}
+        asked_s = time.monotonic()
+        futures = {}
         if specs := {TopicPartition(*part): OffsetSpec.latest() for part in parts}:
             for key, future in admin.list_offsets(specs, request_timeout=TIMEOUT_S).items():
                 part = key.topic, key.partition

@@ -53,7 +53,8 @@ class LoginWatch:
             yield stop
             return
         own = self._stop = FollowingEvent(stop)
-        self.refusal, self._is_final = None, False
+        self.refusal = None
+        self._is_final = False
         try:
             yield own
         finally:

@@ -109,7 +109,8 @@ class KafkaSender:
         self._begin()
         refused: list[Refused] = []
         rows = self._limits.checked(topic, rows, refused)
-        produce, failed = self._producer.produce, self._note_error
+        produce = self._producer.produce
+        failed = self._note_error
         for row in rows:
             key, value, timestamp_ms, headers, _ = row
             timestamp_ms = timestamp_ms or 1  # 0 would be "now" to librdkafka
@@ -135,7 +136,8 @@ class KafkaSender:
         """
         self._begin()
         limits = self._limits.get(topic)
-        produce, failed = self._producer.produce, self._note_error
+        produce = self._producer.produce
+        failed = self._note_error
         for key, value, timestamp_ms in rows:
             timestamp_ms = timestamp_ms or 1
             row = key, value, timestamp_ms, None, None
@@ -283,7 +285,8 @@ class KafkaSender:
 
     def _produce_slowly(self, topic: str, partition: int, row: OutRow) -> None:
         key, value, timestamp_ms, headers, _ = row
-        produce, failed = self._producer.produce, self._note_error
+        produce = self._producer.produce
+        failed = self._note_error
         while True:
             self._serve(self._producer.poll, 0.05)
             self._raise_error()
@@ -371,8 +374,10 @@ class TransactionalSender(KafkaSender):
         """
         self.transactional_id = fixed_id or producer_rules.new_transactional_id(app)
         self._is_open = False
-        self._begun_s, self._timeout_s = 0.0, producer_rules.transaction_timeout_ms(settings) / 1000
-        self._ration, self._throttles = QuotaRation(), deque[Any](maxlen=1)
+        self._begun_s = 0.0
+        self._timeout_s = producer_rules.transaction_timeout_ms(settings) / 1000
+        self._ration = QuotaRation()
+        self._throttles = deque[Any](maxlen=1)
         self._is_stopping = is_stopping
         self._addresses = AddressWatch(settings)
         self._resend_s = _shortest_resend_pause_s(settings)

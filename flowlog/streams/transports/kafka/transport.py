@@ -57,7 +57,8 @@ class ConnectorReader(GroupReader):
         with suppress(KafkaException):
             self.consumer.unsubscribe()
             while time.monotonic() < end_s:
-                has_id, was_assigned = bool(self.consumer.memberid()), self.is_assigned
+                has_id = bool(self.consumer.memberid())
+                was_assigned = self.is_assigned
                 self.consumer.consume(100, 0.01)
                 if not has_id and was_assigned == self.is_assigned:
                     break

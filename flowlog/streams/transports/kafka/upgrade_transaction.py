@@ -35,7 +35,9 @@ class Transaction:
 
     def write(self, part: Partition, *rows: OutRow) -> None:
         """Queue records, blocking while the queue is full."""
-        produce, topic, number = self._producer.produce, part.topic, part.number
+        produce = self._producer.produce
+        topic = part.topic
+        number = part.number
         for key, value, time_ms, headers, _ in rows:
             time_ms = max(1, time_ms)  # 0 would be "now".
             headers = list(headers) if headers else None

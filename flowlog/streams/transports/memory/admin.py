@@ -37,7 +37,8 @@ class MemoryAdmin(Admin):
         machine: Machine | None = None,
         settings: ClientSettings | None = None,
     ) -> None:
-        self.settings, self.clock = settings or ClientSettings(), cluster.clock
+        self.settings = settings or ClientSettings()
+        self.clock = cluster.clock
         self._cluster = cluster
         self._machine = machine or Machine(cluster.clock)
 
@@ -100,7 +101,8 @@ class MemoryAdmin(Admin):
             cluster.delete_topic(cluster.log(name, 0).topic)
 
     def describe_topics(self, names: Collection[str]) -> Mapping[str, TopicIdentity]:
-        topics, ids = self._cluster.topics, self._cluster.topic_ids
+        topics = self._cluster.topics
+        ids = self._cluster.topic_ids
         return {name: TopicIdentity(ids[name], len(topics[name])) for name in names if name in ids}
 
     def replicas(self, topics: Collection[str]) -> dict[TopicPart, Replicas]:
@@ -215,7 +217,8 @@ class _HeldTransaction:
     def __init__(
         self, change: Callable[[], AbstractContextManager[MemoryCluster]], group: str
     ) -> None:
-        self._change, self._group = change, group
+        self._change = change
+        self._group = group
         self._rows: list[tuple[Partition, OutRow]] = []
 
     def write(self, part: Partition, *rows: OutRow) -> None:

@@ -16,7 +16,8 @@ class MemoryBackup:
 
     def __init__(self, cluster: MemoryCluster) -> None:
         self._topics = {name: [log.copy() for log in logs] for name, logs in cluster.topics.items()}
-        self._topic_ids, self._settings = dict(cluster.topic_ids), deepcopy(cluster.settings)
+        self._topic_ids = dict(cluster.topic_ids)
+        self._settings = deepcopy(cluster.settings)
         self._groups = {
             name: (group.is_incremental, dict(group.offsets))
             for name, group in cluster.groups.items()
@@ -28,7 +29,8 @@ class MemoryBackup:
         The cluster gets a new id, and the topics keep theirs.
         """
         cluster.id = cluster.new_id("cluster")
-        cluster.producers, cluster.groups = {}, {}
+        cluster.producers = {}
+        cluster.groups = {}
         self._put_back(cluster)
 
     def lose_later_writes(self, cluster: MemoryCluster) -> None:
@@ -45,7 +47,8 @@ class MemoryBackup:
 
     def _put_back(self, cluster: MemoryCluster) -> None:
         cluster.topics = {name: [log.copy() for log in logs] for name, logs in self._topics.items()}
-        cluster.topic_ids, cluster.settings = dict(self._topic_ids), deepcopy(self._settings)
+        cluster.topic_ids = dict(self._topic_ids)
+        cluster.settings = deepcopy(self._settings)
         for name, (is_incremental, offsets) in self._groups.items():
             new = Group(cluster.clock.monotonic_s, is_incremental=is_incremental)
             cluster.groups.setdefault(name, new).offsets = dict(offsets)

@@ -109,7 +109,8 @@ class Group:
             return sorted(parts) or None
         if self._is_rebalancing or member.generation == self._generation:
             return None
-        member.generation, member.has_rejoined = self._generation, False
+        member.generation = self._generation
+        member.has_rejoined = False
         member.owned = set(member.target)
         return sorted(member.owned)
 

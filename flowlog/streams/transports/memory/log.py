@@ -103,7 +103,8 @@ class Log:
     def copy(self) -> Log:
         """A log with the same records at the same offsets, in which open transactions are aborted."""
         copy = Log(self.topic, self.partition)
-        copy.start_offset, copy.writers = self.start_offset, set(self.writers)
+        copy.start_offset = self.start_offset
+        copy.writers = set(self.writers)
         copy._entries = [
             None if entry and entry[1] in self._open else entry for entry in self._entries
         ]
@@ -124,7 +125,8 @@ class Log:
     def read(self, offset: int = 0, limit: int = 2**31) -> tuple[list[Message], int]:
         """At most `limit` committed records from an offset on, and the offset to read next."""
         messages: list[Message] = []
-        offset, stable_offset = max(offset, self.start_offset), self.stable_offset
+        offset = max(offset, self.start_offset)
+        stable_offset = self.stable_offset
         while offset < stable_offset:
             entry = self._entries[offset]
             if entry is not None and (entry[1] is None or not entry[1].is_aborted):

@@ -73,7 +73,8 @@ class SteppedWork:
         self.due_s = -inf
         self.has_ended = False
         self._work = work
-        self._machine, self._clock = machine, machine.clock
+        self._machine = machine
+        self._clock = machine.clock
 
     def step(self) -> None:
         """Run until its next pause."""

@@ -22,7 +22,8 @@ class MemoryOutput:
     def __init__(
         self, cluster: MemoryCluster, machine: Machine, transactional_id: str, writer: str
     ) -> None:
-        self.transactional_id, self._writer = transactional_id, writer
+        self.transactional_id = transactional_id
+        self._writer = writer
         self._cluster = cluster
         self._machine = machine
         self._epoch = cluster.fence(self.transactional_id) if transactional_id else 0
@@ -54,7 +55,8 @@ class MemoryOutput:
         if transaction is None:
             self._cluster.commit_offsets(group, offsets)
         else:
-            transaction.group, transaction.offsets = group, list(offsets)
+            transaction.offsets = list(offsets)
+            transaction.group = group
             self._machine.at("offsets")
             self._begin()
             self._end(is_aborted=False)
@@ -68,7 +70,8 @@ class MemoryOutput:
 
     def replace_failed_producer(self) -> None:
         if self._is_broken:
-            self._epoch, self._is_broken = self._cluster.fence(self.transactional_id), False
+            self._epoch = self._cluster.fence(self.transactional_id)
+            self._is_broken = False
 
     def end_transaction_of(self, transactional_id: str) -> None:
         self._cluster.fence(transactional_id)
@@ -118,7 +121,8 @@ class BufferedOutput:
     """Without one, tasks send after each batch, so rows keep the order in which they were made."""
 
     def __init__(self, cluster: MemoryCluster, machine: Machine, writer: str) -> None:
-        self._cluster, self._writer = cluster, writer
+        self._cluster = cluster
+        self._writer = writer
         self._machine = machine
         self._waiting: list[tuple[str, int, Sequence[OutRow]]] = []
 

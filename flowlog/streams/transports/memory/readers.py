@@ -61,14 +61,17 @@ class MemoryReader:
         self._seen_ends.pop(part, None)
 
     def poll(self, timeout_s: float, *, limit: int) -> Polled:
-        polled, topics = Polled(), self._cluster.topics
+        polled = Polled()
+        topics = self._cluster.topics
         parts = [part for part in self._positions if part not in self.paused and part[0] in topics]
         self._turn = (self._turn + 1) % (len(parts) or 1)
         for part in parts[self._turn :] + parts[: self._turn]:
-            log, offset = topics[part[0]][part[1]], self._positions[part]
+            log = topics[part[0]][part[1]]
+            offset = self._positions[part]
             if offset > log.end_offset:  # out of range
                 offset = self._positions[part] = 0
-            self._seen_ends[part], stable_offset = log.end_offset, log.stable_offset
+            self._seen_ends[part] = log.end_offset
+            stable_offset = log.stable_offset
             self.seen_s[part] = self._cluster.clock.now_s
             if offset < stable_offset:
                 messages, offset = log.read(offset, self._machine.fetch_limit(limit))
@@ -100,7 +103,8 @@ class MemoryInput:
     ) -> None:
         self.group_id = terms.group
         self.group = cluster.group(terms.group)
-        self.is_incremental, self.assignor = self.group.is_incremental, self.group.assignor
+        self.is_incremental = self.group.is_incremental
+        self.assignor = self.group.assignor
         self.from_the_end: Collection[str] = ()
         self.is_assigned = not terms.topics
         self.may_revoke: Callable[[Collection[TopicPart]], bool] | None = None
@@ -205,7 +209,8 @@ class MemoryInput:
             self.group.join(self.member)
 
     def close(self) -> None:
-        listener, self._listener = self._listener, None
+        listener = self._listener
+        self._listener = None
         if listener is not None and not self._machine.is_dead:
             try:
                 if self.member.id in self.group.members:
@@ -214,7 +219,8 @@ class MemoryInput:
                 self.group.leave(self.member)
 
     def _new_member(self) -> Member:
-        member_id, together = self._cluster.new_id("member"), self._terms.together
+        member_id = self._cluster.new_id("member")
+        together = self._terms.together
         return Member(member_id, {}, together, lambda: self._machine.silent_since_s)
 
     def _follow_group(self, listener: GroupListener) -> None:

@@ -33,7 +33,8 @@ class CommitThrottle:
 
     def note_success(self) -> None:
         """Note that the cluster has taken offsets, and shorten the gap after a while."""
-        self._refusals, self._last_commit_s = 0, time.monotonic()
+        self._last_commit_s = time.monotonic()
+        self._refusals = 0
         if self._level > 1 and self._last_commit_s >= self._relax_s:
             self._level -= 1
             self._relax_s = self._last_commit_s + RELAX_AFTER_S

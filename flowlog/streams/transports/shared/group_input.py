@@ -57,7 +57,8 @@ class ClusterInput(GroupInput):
         """`stop`: a broker that is away is waited for until this is set."""
         self._topics = list(terms.topics)
         self.is_assigned = not self._topics  # A pattern may match nothing yet.
-        self.is_incremental, self.assignor = protocol.is_incremental, protocol.assignor
+        self.is_incremental = protocol.is_incremental
+        self.assignor = protocol.assignor
         interval_ms = cluster.settings.number("max.poll.interval.ms", POLL_INTERVAL_MS)
         self.poll_interval_s = interval_ms / 1000
         self._committed_timeout_s = COMMITTED_TIMEOUT_S

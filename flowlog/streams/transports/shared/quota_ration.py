@@ -25,7 +25,8 @@ class QuotaRation:
     def __init__(self) -> None:
         self.count = 0
         """How many records of the current ration are used. The input adds to it."""
-        self._limit, self._renew_s = inf, 0.0
+        self._limit = inf
+        self._renew_s = 0.0
 
     def allow(self, wanted: int, timeout_s: float) -> int:
         """How many records a poll may return. If none, sleep for `timeout_s` in its place."""

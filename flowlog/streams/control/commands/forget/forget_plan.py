@@ -133,7 +133,8 @@ def _chosen_keys(
         if store.in_view and store.public_name in tables
     }
     views = {store.public_name for store in parts.values()}
-    is_everywhere, tables = not tables, [name for name in tables if name not in views]
+    is_everywhere = not tables
+    tables = [name for name in tables if name not in views]
     for node in (store for store in stores if store.name in tables and store.name not in choices):
         raise StateError(
             f"{node.name} is computed from the rows of {_sources_of(node)}",

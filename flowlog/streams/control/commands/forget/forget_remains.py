@@ -60,7 +60,8 @@ def kept_until(settings: Mapping[str, str], *, has_delete: bool) -> str:
     """How long a topic keeps a record. `has_delete`: a later record of the key replaces it."""
     if not settings:
         return "as long as the topic's settings say, which cannot be read"
-    policy, limits = settings.get("cleanup.policy", "delete"), []
+    policy = settings.get("cleanup.policy", "delete")
+    limits = []
     if "delete" in policy and (kept_ms := int(settings.get("retention.ms", -1))) >= 0:
         limits.append(f"until {to_text(kept_ms)} after the last record in their segment")
     if "compact" in policy and not has_delete:

@@ -226,7 +226,9 @@ def progress_of(
     offsets = {part: 0 for member in description.members for part in member.partitions}
     finished: dict[Partition, int] = {}
     times: dict[Partition, int] = {}
-    clock_ms, calling, incomplete = 0, set[str](), set[str]()
+    clock_ms = 0
+    calling = set[str]()
+    incomplete = set[str]()
     own = {topic for aggregate in aggregates for topic in (aggregate.events, aggregate.outcomes)}
     for entry in admin.commits(group):
         part = Partition(entry.topic, entry.partition)

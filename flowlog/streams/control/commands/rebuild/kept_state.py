@@ -27,7 +27,8 @@ class KeptState:
     """
 
     def __init__(self, admin: Admin, live: str, app: str, stores: Collection[str]) -> None:
-        self._admin, self._writer = admin, f"{app}.copy"
+        self._admin = admin
+        self._writer = f"{app}.copy"
         self._targets = {
             changelog_topic(live, store): changelog_topic(app, store) for store in stores
         }
@@ -42,9 +43,11 @@ class KeptState:
 
     def copy(self) -> None:
         """Make the copies equal to all that the live version has committed by now."""
-        admin, now_ms = self._admin, self._admin.clock.now_ms()
+        admin = self._admin
+        now_ms = self._admin.clock.now_ms()
         # After a failure, or once compaction may have removed deletes, it compares again.
-        before, self._copied = self._copied, {}
+        before = self._copied
+        self._copied = {}
         ends = admin.end_offsets(admin.partitions(self._targets))
         if before and now_ms - self._copied_ms < DELETES_KEPT_MS // 2:
             rows = self._later_rows({part: OffsetRange(before[part], ends[part]) for part in ends})
@@ -55,7 +58,8 @@ class KeptState:
                 for part, row in chain([first], islice(rows, TRANSACTION_ROWS)):
                     transaction.write(part, row)
                 transaction.commit({})
-        self._copied, self._copied_ms = ends, now_ms
+        self._copied = ends
+        self._copied_ms = now_ms
 
     def _later_rows(
         self, ranges: dict[Partition, OffsetRange]

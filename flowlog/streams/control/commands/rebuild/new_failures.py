@@ -65,7 +65,8 @@ def earlier_failures(
     noted: Iterable[Letter], letters: Iterable[Letter]
 ) -> Counter[tuple[str, str]]:
     """By step and record, the failures of a version that were skipped, or whose letters were dropped."""
-    dropped, others = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
+    dropped = Counter[tuple[str, str]]()
+    others = Counter[tuple[str, str]]()
     for letter in letters:
         if letter.note != READ_AGAIN:
             (dropped if letter.state == "dropped" else others)[letter.step, record_of(letter)] += 1
@@ -127,7 +128,8 @@ class BuildFailures:
     """The failures and letters of the live version and the next one, once both have stopped."""
 
     def __init__(self, admin: Admin, topology: Topology, versions: Versions) -> None:
-        self._admin, self._topology = admin, topology
+        self._admin = admin
+        self._topology = topology
         live = self._live = application_id(name_and_version(topology.app)[0], versions.live)
         positions = admin.positions(live).values()
         definitions = read_definitions(admin, topology.app)
@@ -145,7 +147,8 @@ class BuildFailures:
         counts = Counter[str]()
         examples = dict[str, str]()
         again = dict[str, Letter]()
-        noted_from_ms, newer = self._noted_from_ms(), Counter[str]()
+        noted_from_ms = self._noted_from_ms()
+        newer = Counter[str]()
         self._unnoted_count = 0
         """The failures that are let pass, because the live version may have skipped their records."""
         for failure, letter in self._matches():
@@ -158,7 +161,8 @@ class BuildFailures:
                 examples.setdefault(failure.step, shortened(" ".join(failure.error.split()), 200))
         # If most records fail, the new code is the likelier cause.
         if counts.total() - newer.total() <= max(1, _read_count(admin, live) // 2):
-            self._unnoted_count, counts = counts.total() - newer.total(), +newer
+            self._unnoted_count = counts.total() - newer.total()
+            counts = +newer
         self._may_be_unnoted = counts != +newer
         self.new = [FailedStep(step, count, examples[step]) for step, count in counts.most_common()]
         self.new += [
@@ -222,7 +226,8 @@ class BuildFailures:
 
         Returns `PreviousVersion.failure_offset`.
         """
-        admin, old = self._admin, failure_topic(self._live)
+        admin = self._admin
+        old = failure_topic(self._live)
         if self._unnoted_count:
             log.warning(_UNNOTED, self._topology.app, self._unnoted_count, self._live)
         self._store.carry(self._carried)
@@ -252,7 +257,8 @@ class BuildFailures:
 
         None if it has noted all, or if the new types explain why old records fail.
         """
-        admin, live = self._admin, self._live
+        admin = self._admin
+        live = self._live
         if not _ranges(admin, failure_topic(live)):  # It does not skip.
             return None
         if unreadable_history(self._topology, read_definitions(admin, live)):

@@ -32,7 +32,8 @@ class PendingResults:
     """
 
     def __init__(self, admin: Admin, topology: Topology, live: str, kept: Collection[str]) -> None:
-        self._admin, self._app = admin, topology.app
+        self._admin = admin
+        self._app = topology.app
         self._pairs: list[tuple[str, Stage, ChangelogPair]] = []
         topics = admin.partition_counts()
         stored = version_inventory(admin, live).definition.stores
@@ -41,7 +42,8 @@ class PendingResults:
         }
         for sub_topology in topology.sub_topologies:
             for stage in sub_topology.stages:
-                node, store = stage.node, stage.node.time.pending_store
+                node = stage.node
+                store = stage.node.time.pending_store
                 has_results = bool(node.children or may_send(node)) and node.name not in kept
                 is_alike = node.time.is_per_key == (node.name in per_key)
                 if store and has_results and is_alike and changelog_topic(live, store) in topics:

@@ -96,7 +96,8 @@ def delete_version(admin: Admin, inventory: Inventory, topics: Collection[str]) 
 
 def delete_previous(admin: Admin, app: str, versions: Versions) -> None:
     """Delete the replaced version, unless it is in use or the versions have changed meanwhile."""
-    previous, entries = versions.previous, VersionLog(admin, app)
+    previous = versions.previous
+    entries = VersionLog(admin, app)
     if previous is None or versions.replaced or versions.next:
         return
     if open_resyncs(admin, application_id(app, versions.live)):
@@ -117,7 +118,8 @@ class LetterRelease:
 
     def __init__(self, admin: Admin, app: str) -> None:
         """`app`: the worker's application id."""
-        self._admin, self._app = admin, app
+        self._admin = admin
+        self._app = app
         self._due_s: float | None = None
 
     def maybe_release(self, versions: Versions) -> None:
@@ -125,7 +127,8 @@ class LetterRelease:
 
         Call it while the version is live.
         """
-        previous, clock = versions.previous, self._admin.clock
+        previous = versions.previous
+        clock = self._admin.clock
         if not (versions.replaced and previous):
             return
         if self._due_s is None:
@@ -146,7 +149,8 @@ class VersionExpiry:
     """A worker's cleanup that deletes the replaced version once the time for a rollback is over."""
 
     def __init__(self, admin: Admin, app: str) -> None:
-        self._admin, self._app = admin, app
+        self._admin = admin
+        self._app = app
         self._due_s: float | None = None
 
     def maybe_delete(self, versions: Versions) -> None:
@@ -154,7 +158,8 @@ class VersionExpiry:
 
         A higher version is left to the commands, because a rebuild may use its number again.
         """
-        previous, clock = versions.previous, self._admin.clock
+        previous = versions.previous
+        clock = self._admin.clock
         if not previous or previous.version > versions.live or clock.now_ms() < previous.until_ms:
             return
         if self._due_s is None:  # The command may be doing it.

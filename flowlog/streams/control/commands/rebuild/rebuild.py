@@ -107,7 +107,8 @@ class Rebuild:
         **options: Any,
     ) -> None:
         """Does not connect yet; `report` receives progress messages. See `RebuildOptions`."""
-        self._admin, self._clock = admin, admin.clock
+        self._admin = admin
+        self._clock = admin.clock
         self.options = RebuildOptions(**options)
         self._code = self._topology = topology
         self._state_dir = state_dir
@@ -137,7 +138,8 @@ class Rebuild:
         live = application_id(self.app, versions.live)
         followed = self._topics_read_by(live)
         state = state_folders(self._state_dir, live)
-        admin, inventory = self._admin, live_inventory(self._admin, self.app, versions.live)
+        admin = self._admin
+        inventory = live_inventory(self._admin, self.app, versions.live)
         topology = self._topology = self._placed(inventory)
         letters = [
             letter
@@ -185,7 +187,8 @@ class Rebuild:
         """
         if self.options.checks_connectors:
             check_connectors(self._admin, self._topology)
-        stays, self._retimed = self.options.kind == "promote", plan.retimed
+        stays = self.options.kind == "promote"
+        self._retimed = plan.retimed
         try:
             self._begin(plan)
             switch = VersionSwitch(self._admin, self._topology, plan, self.options)
@@ -207,7 +210,8 @@ class Rebuild:
                 )
 
     def _follow_switch(self, pause: Pause) -> None:
-        admin, app = self._admin, self._topology.app
+        admin = self._admin
+        app = self._topology.app
         try:
             self._wait_for_tasks(pause)
         finally:
@@ -303,7 +307,8 @@ class Rebuild:
         Raises:
             StateError: another run of the command has taken over, or the live version cannot stop.
         """
-        before, before_s = ProgressPair(VersionProgress(), VersionProgress()), 0.0
+        before = ProgressPair(VersionProgress(), VersionProgress())
+        before_s = 0.0
         since_s = reported_s = self._clock.monotonic_s()
         step = lagging = ""
         while True:
@@ -317,15 +322,18 @@ class Rebuild:
                 if self.options.holds and versions.cut:
                     return
                 if versions.lagging != lagging:
-                    lagging, since_s = versions.lagging, self._clock.monotonic_s()
+                    lagging = versions.lagging
+                    since_s = self._clock.monotonic_s()
                 if versions.step != step:
-                    step, since_s = versions.step, self._clock.monotonic_s()
+                    step = versions.step
+                    since_s = self._clock.monotonic_s()
                     self._report(self._describe(versions))
                 now = self._take_step(
                     versions, before, switch, waited_s=self._clock.monotonic_s() - since_s
                 )
                 if self._clock.monotonic_s() > before_s + BACKLOG_S:
-                    before, before_s = now, self._clock.monotonic_s()
+                    before_s = self._clock.monotonic_s()
+                    before = now
                     self._check_input(versions)
             except ClientError as error:
                 if not is_transient(error):
@@ -381,11 +389,13 @@ class Rebuild:
         return versions.previous is not None and versions.previous.until_ms <= self._clock.now_ms()
 
     def _finish_switch(self) -> None:
-        admin, versions = self._admin, self._log.refresh()
+        admin = self._admin
+        versions = self._log.refresh()
         if not versions.replaced:
             return
         request_corrections(admin, self.app, versions)
-        previous, live = versions.previous, application_id(self.app, versions.live)
+        previous = versions.previous
+        live = application_id(self.app, versions.live)
         if previous and (count := release_letters(admin, live, previous.switch)):
             self._report(f"wrote {plural(count, 'dead letter')} for the new failures")
         delete_local_state(admin, application_id(self.app, versions.replaced), self._state_dir)
@@ -502,7 +512,8 @@ class Rebuild:
             )
 
     def _describe(self, versions: Versions) -> str:
-        live, new = f"version {versions.live}", f"version {self.version}"
+        live = f"version {versions.live}"
+        new = f"version {self.version}"
         reads = "reads from the start" if self.options.kind == "rebuild" else "catches up"
         return {
             "building": f"{new} {reads}; {live} writes and serves queries as before",

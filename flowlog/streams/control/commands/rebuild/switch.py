@@ -45,7 +45,9 @@ class VersionSwitch:
     def __init__(
         self, admin: Admin, topology: Topology, plan: RebuildPlan, options: RebuildOptions
     ) -> None:
-        self._admin, self._topology, self._options = admin, topology, options
+        self._admin = admin
+        self._topology = topology
+        self._options = options
         self._live = application_id(plan.app, plan.live)
         self._kept = KeptState(admin, self._live, topology.app, plan.kept)
         if options.kind != "rebuild":  # A rebuild has new topics.
@@ -83,7 +85,8 @@ class VersionSwitch:
 
     def cut(self, versions: Versions) -> HeldCut:
         """Note where the versions can be compared."""
-        admin, topology = self._admin, self._topology
+        admin = self._admin
+        topology = self._topology
         tables = sorted(
             node.name for _, node in topology.tables() if node.name not in versions.kept
         )

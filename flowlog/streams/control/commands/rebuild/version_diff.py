@@ -180,7 +180,8 @@ def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes | Non
 def _compare(
     name: str, pair: ChangelogPair, node: StoreNode | None, unknown: int, most: int
 ) -> TableDiff:
-    counts, samples = Counter[RowChange](), list[DiffSample]()
+    counts = Counter[RowChange]()
+    samples = list[DiffSample]()
     prefix = node.stored_key(b"") if node else b""
     cursor_key = changelog_key_of_store(CURSOR_KEY)
     cursor = min((value[len(UNREADABLE) :] for value in pair.values_of(cursor_key)), default=None)
@@ -190,7 +191,8 @@ def _compare(
             continue
         if row_in_changelog(row.key):
             continue
-        old, new = _result(node, row.old), _result(node, row.new)
+        old = _result(node, row.old)
+        new = _result(node, row.new)
         if old == new or row.key == INPUTS_KEY or not row.key.startswith(prefix):
             continue
         change: RowChange = "added" if old is None else "removed" if new is None else "changed"

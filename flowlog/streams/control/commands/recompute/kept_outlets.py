@@ -47,7 +47,8 @@ def outlets_of(topology: Topology, digests: StepDigests) -> dict[str, Outlet]:
     """The outlets that a recompute could leave alone, by names such as "topic totals" or "step mail"."""
     if topology.patterns or topology.aggregates():
         return {}
-    upstream, outlets = Upstream(topology), dict[str, Outlet]()
+    upstream = Upstream(topology)
+    outlets = dict[str, Outlet]()
     read = {*topology.source_topics(), *(table.topic.name for table in topology.global_tables)}
     of_sinks = {
         connector.topic.name
@@ -131,7 +132,8 @@ def find_kept(
             *(f"step {step}" for step in unfinished.steps),
         }
         outlets = {name: outlet for name, outlet in outlets.items() if name in names}
-        offsets, times_ms = unfinished.offsets, unfinished.times_ms
+        offsets = unfinished.offsets
+        times_ms = unfinished.times_ms
     failed = {
         letter.exact_step for letter in open_letters(admin, topology.app, topology) if letter.origin
     }

@@ -123,7 +123,9 @@ class Recompute:
             is_run: no trial follows.
         """
         digests = digests or StepDigests(code)
-        self._admin, self._state_dir, self._is_run = admin, state_dir, is_run
+        self._admin = admin
+        self._state_dir = state_dir
+        self._is_run = is_run
         self._topology = topology = with_current_matches(admin, as_placed(admin, code))
         self._outlets = outlets_of(topology, digests)
         name = name_and_version(code.app)[0]
@@ -199,7 +201,8 @@ class Recompute:
         Consent to another change does not extend to these files, so that a renewed token never
         widens a recompute.
         """
-        edit, files = self.edit, self.edit.inputs.code_files
+        edit = self.edit
+        files = self.edit.inputs.code_files
         without = replace(edit, inputs=replace(edit.inputs, code_files=replace(files, outside=())))
         if not files.outside or self._is_switching or (asks_always and not without.reason):
             return ()
@@ -214,7 +217,8 @@ class Recompute:
     def _decide(
         self, agrees: Callable[[str, Collection[str]], bool], *, is_save: bool, asks_always: bool
     ) -> Decision:
-        edit, inputs = self.edit, self.edit.inputs
+        edit = self.edit
+        inputs = self.edit.inputs
         if not edit.reason or self._is_switching:
             return Decision("restart")
         is_declined = is_save and edit.record.declined == edit.code_id and edit.change.can_start
@@ -268,7 +272,8 @@ class Recompute:
         If this is interrupted, the next `Recompute` goes on with it.
         """
         self._note_finished_recompute()
-        edit, record = self.edit, self.edit.record
+        edit = self.edit
+        record = self.edit.record
         computed = self._as_computed(record, edit.digests)
         mixed = structs.replace(
             computed,
@@ -391,13 +396,15 @@ class Recompute:
         return outputs
 
     def _survey(self, rereads: Mapping[str, Reread] | None = None) -> RecomputeFacts:
-        admin, topology = self._admin, self._topology
+        admin = self._admin
+        topology = self._topology
         targets = {
             sink.name: facts
             for sink in sinks_of(topology)
             if (facts := describe_target(admin, sink, self._sink_ids))
         }
-        edit, reset = replace(self.edit, targets=targets), self._survey_reset()
+        edit = replace(self.edit, targets=targets)
+        reset = self._survey_reset()
         held = survey_input(admin, topology, resumes=False)
         more = {connector.topic.name for connector in topology.connectors} - held.policies.keys()
         held = replace(

@@ -75,7 +75,8 @@ class Edit:
     @property
     def edited_connectors(self) -> list[DeclaredConnector]:
         """The edited sources that cannot be read again, and the edited sinks that cannot be emptied."""
-        old, new = self.record.digests, self.digests
+        old = self.record.digests
+        new = self.digests
         return [
             connector
             for connector in self.topology.connectors
@@ -113,7 +114,8 @@ class Edit:
         """Why the state does not fit the code; "" if it does, or if the code migrates it."""
         if self._is_migration:
             return ""
-        old, new = self.record.digests, self.digests
+        old = self.record.digests
+        new = self.digests
         if self.differing and not self.is_comparable:
             return "flowlog or Python was upgraded, so an edit would not show"
         for names, singular_text, plural_text in (
@@ -302,7 +304,8 @@ def written_topics(topology: Topology) -> tuple[set[str | None], set[str | None]
 
     None stands for the topics that only a running function knows.
     """
-    again, once = set[str | None](), set[str | None]()
+    again = set[str | None]()
+    once = set[str | None]()
     for node in all_steps(topology):
         (once if skips_old_events(node) else again).update(written_by(node))
     others = {
@@ -384,7 +387,8 @@ def _lost_input(
 
 
 def _lost_state(facts: RecomputeFacts) -> Iterator[str]:
-    topology, inventory = facts.edit.topology, facts.reset.inventory
+    topology = facts.edit.topology
+    inventory = facts.reset.inventory
     if steps := facts.edit.record.wall_clock if inventory.positions else ():
         yield f"lose the results of {listed(steps)} that depend on the wall clock"
     for problem in event_problems(topology, inventory.definition):

@@ -47,7 +47,8 @@ def reread(
 
     Raises ConnectorError if the source fails, or has a bad row that would stop the worker.
     """
-    run, clock = source_run(admin, source), admin.clock
+    run = source_run(admin, source)
+    clock = admin.clock
     held = stable_ranges(admin, admin.partitions([source.name]))
     held_count = _row_count(read_records(admin, held), is_table=_is_compacted(admin, source))
     held_count -= sum(change.row_count for change in changes if change.kind == "corrected")
@@ -68,7 +69,8 @@ def reread(
             if source.on_error == STOP:
                 for bad in chunk.bad_rows:
                     raise ConnectorError(f"source {source.name}: {bad.place}: {bad.error}")
-            now_ms, count = clock.now_ms(), count + len(chunk.records)
+            now_ms = clock.now_ms()
+            count += len(chunk.records)
             if keeps_rows:
                 rows += [_encoded(source, record, now_ms) for record in chunk.records]
             gone -= chunk.positions.keys()

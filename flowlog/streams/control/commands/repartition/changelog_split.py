@@ -65,7 +65,8 @@ def split_partition(
     """
     offsets = admin.offset_ranges([part])[part]
     sub_topology = next(sub for sub, store in topology.stores() if store is node)
-    place, count = topology.partitioner_of(sub_topology), children.stop
+    place = topology.partitioner_of(sub_topology)
+    count = children.stop
     mark: Headers = [(SPLIT_HEADER, b"")]
     transaction.write(part, (INPUTS_KEY, encode_inputs({}), 0, mark, None))
     for latest, read_count in row_batches(admin, part, offsets):

@@ -46,11 +46,13 @@ def prepare_repartition(
 
 def survey_repartition(admin: Admin, topology: Topology) -> RepartitionFacts:
     """Ask the cluster, and read the changelogs whose rows the producers have placed. Nothing changes."""
-    app, topology = topology.app, with_current_matches(admin, as_placed(admin, topology))
+    app = topology.app
+    topology = with_current_matches(admin, as_placed(admin, topology))
     versions = VersionLog(admin, name_and_version(app)[0], refuses_hidden=True).refresh()
     inventory = take_inventory(admin, app, topology)
     admin.refuse_hidden(inventory.unlisted_topics)
-    members, attempts = admin.members(app), read_attempts(admin, app)
+    members = admin.members(app)
+    attempts = read_attempts(admin, app)
     sizes = {topology.changelog_of(node): 0 for _, node in topology.stores()}
     ranges = stable_ranges(admin, admin.partitions(sizes))
     for part, held in ranges.items():
@@ -140,7 +142,8 @@ def _fence_workers(admin: Admin, plan: RepartitionPlan, lock: ResetLock) -> None
     A worker that was frozen, or started just before the lock, finds a newer placement in the
     commits.
     """
-    app, inventory = plan.topology.app, plan.facts.inventory
+    app = plan.topology.app
+    inventory = plan.facts.inventory
     for producer in inventory.producers:
         lock.keep()
         admin.end_transaction_of(producer)
@@ -184,7 +187,8 @@ def _split_changelogs(
     log: PlacementLog,
     on_batch: Callable[[int], None],
 ) -> None:
-    topology, number = plan.topology, plan.move.placement.number
+    topology = plan.topology
+    number = plan.move.placement.number
     for sub_topology, node in reversed(
         list(topology.stores())
     ):  # An aggregate adds to its side store.
@@ -213,7 +217,8 @@ def _split_tasks(
     plan: RepartitionPlan,
     on_batch: Callable[[int], None],
 ) -> dict[Partition, TaskPosition]:
-    topology, commits = plan.topology, dict[Partition, TaskPosition]()
+    topology = plan.topology
+    commits = dict[Partition, TaskPosition]()
     positions = admin.positions(topology.app)
     for number, counts in plan.tasks.items():
         sub_topology = topology.sub_topologies[number]

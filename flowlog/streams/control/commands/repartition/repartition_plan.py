@@ -66,7 +66,8 @@ class RepartitionPlan:
     @property
     def is_empty(self) -> bool:
         """Whether the app has these partitions already."""
-        old, new = self.facts.topology.placement, self.move.placement
+        old = self.facts.topology.placement
+        new = self.move.placement
         is_same = old.partitions == new.partitions and set(old.direct) <= set(new.direct)
         return is_same and not self.topics and not self.facts.inventory.is_resetting
 
@@ -76,7 +77,8 @@ def plan_repartition(facts: RepartitionFacts, partitions: int) -> RepartitionPla
 
     Raises StateError or TopologyError if state would be lost, or cannot move now.
     """
-    inventory, counts = facts.inventory, facts.inventory.partition_counts
+    inventory = facts.inventory
+    counts = facts.inventory.partition_counts
     move = next((attempt.move for attempt in reversed(facts.attempts)), None)
     if facts.attempts and (move is None or move.placement.partitions != partitions):
         raise unfinished_reset(inventory.app, inventory.moving_to)
@@ -155,7 +157,8 @@ def _topics(topology: Topology, sub_topology: SubTopology) -> Iterator[str]:
 
 
 def _placement(facts: RepartitionFacts, partitions: int) -> Placement:
-    before, direct = facts.topology.placement, list[str]()
+    before = facts.topology.placement
+    direct = list[str]()
     by_crc32 = list(before.by_crc32)
     for sub_topology in facts.topology.sub_topologies:
         inputs = routable_inputs(sub_topology)
@@ -207,7 +210,8 @@ def _refuse_unready(facts: RepartitionFacts) -> None:
 
 
 def _refuse_unfinished_work(facts: RepartitionFacts) -> None:
-    app, read = facts.inventory.app, facts.topology.source_topics()
+    app = facts.inventory.app
+    read = facts.topology.source_topics()
     positions = [
         position for (topic, _), position in facts.inventory.positions.items() if topic in read
     ]

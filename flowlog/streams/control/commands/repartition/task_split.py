@@ -42,8 +42,11 @@ class TaskSplit:
         on_batch: Callable[[int], None],
     ) -> None:
         """`topology`: with the new placement. `counts`: of its tasks, before and after."""
-        self._admin, self._transaction, self._on_batch = admin, transaction, on_batch
-        self._topology, self._sub_topology = topology, sub_topology
+        self._admin = admin
+        self._transaction = transaction
+        self._on_batch = on_batch
+        self._topology = topology
+        self._sub_topology = sub_topology
         self._positions = positions
         self._old_count, self._new_count = counts
         self._place = topology.partitioner_of(sub_topology)
@@ -96,7 +99,8 @@ class TaskSplit:
             self._on_batch(0)
 
     def _commits_of(self, number: int) -> dict[Partition, TaskPosition]:
-        sub_topology, parent = self._sub_topology, number % self._old_count
+        sub_topology = self._sub_topology
+        parent = number % self._old_count
         olds = {
             source.topic.name: old
             for source in sub_topology.sources

@@ -113,7 +113,8 @@ def _reader(
         decode = serdes[number].decode
         return lambda stored: None if (row := stored(number)) is None else decode(row)
     left, right = (_reader(side, bases, serdes) for side in table.tables)
-    function, how = table.function, table.how
+    function = table.function
+    how = table.how
     if table.tables[0] is table.tables[1] and len(table.parents) == 1:
         return lambda stored: joined_row(function, how, row := left(stored), row)
     return lambda stored: joined_row(function, how, left(stored), right(stored))

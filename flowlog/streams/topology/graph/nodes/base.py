@@ -945,7 +945,8 @@ class UserStateNode(StoreNode):
         checked = with_round_trips(self.state_serde, "state", self.name, keeps_shapes=True)
         if list_paths:
             checked = with_former_lists(checked, self.deque_places, list_paths)
-        decode, migrate = checked.decode, "add a migration, " if self.can_migrate else ""
+        decode = checked.decode
+        migrate = "add a migration, " if self.can_migrate else ""
 
         def decode_stored(state: bytes) -> Any:
             try:

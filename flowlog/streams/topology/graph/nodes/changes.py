@@ -190,8 +190,10 @@ class RowKeyNode(ChangeStepNode):
             return lambda key, change: (
                 () if change[0] is change[1] is None else ((spell(key), change),)
             )
-        key_of, encode = self.repeatable(self.key_of), self.key_serde.encode
-        decode, keyless = self.decoder(), NO_KEY if self.keeps_keyless else None
+        key_of = self.repeatable(self.key_of)
+        encode = self.key_serde.encode
+        decode = self.decoder()
+        keyless = NO_KEY if self.keeps_keyless else None
         has_sql_nulls = self.has_sql_nulls
 
         def group_of(row: bytes) -> bytes | None:
@@ -275,7 +277,8 @@ class TableRowsNode(RowKeyNode):
         return table.shared_decode if table and is_shared else super().decoder()
 
     def changer(self) -> Changer:
-        rekey, size = super().changer(), self.window_bytes_in_key
+        rekey = super().changer()
+        size = self.window_bytes_in_key
         if not size:
             return rekey
         return lambda key, change: (
@@ -334,7 +337,8 @@ class RowMapNode(ChangeStepNode):
         if self.function is None:
             tag = pack(self.tag)
             return lambda key, change: ((key, (*change[:2], tag + change[2], change[3])),)
-        reads_old, decode = self.reads_old_rows, parent.decoder()
+        reads_old = self.reads_old_rows
+        decode = parent.decoder()
         function = self.repeatable(self.function) if reads_old else self.function
         encode = with_round_trips(self.row_serde, "value", self.name, is_output=True).encode
 

@@ -68,14 +68,16 @@ class DeciderNode(UserStateNode):
 
     @property
     def events(self) -> EventFacts:
-        model, topics = self.model, self.model.topics
+        model = self.model
+        topics = self.model.topics
         return EventFacts(
             topics.events, topics.commands, model.secrets_topic, model.events.data_type
         )
 
     @property
     def code(self) -> CodeFacts:
-        model, upcasts = self.model, self.model.events.upcasts
+        model = self.model
+        upcasts = self.model.events.upcasts
         others = {
             "its init=": model.init,
             **_by_class("the handler of", model.appliers),

@@ -211,7 +211,8 @@ class FoldNode(UserStateNode):
     @property
     def combiner(self) -> Combiner | None:
         """A table with `late=` needs each record, and so does one that emits each change."""
-        ready, window = self.aggregation, self.window
+        ready = self.aggregation
+        window = self.window
         if ready is None or self.block_reader is None or self.late_topic is not None:
             return None
         is_session = isinstance(window, SessionWindow)
@@ -224,7 +225,8 @@ class FoldNode(UserStateNode):
     @property
     def block_reader(self) -> Callable[[Any], list[tuple[Block, int]]] | None:
         """Only the topic of its own `by=`, which has its name, gets blocks."""
-        ready, keys = self.aggregation, self.parents[0]
+        ready = self.aggregation
+        keys = self.parents[0]
         if ready is None or self.folds_rows or not (keys.is_by and keys.name == self.name):
             return None
         empty = ready.init() if isinstance(self.window, SessionWindow) else None
@@ -292,10 +294,12 @@ class FoldNode(UserStateNode):
             )
         if self.function is None:
             return count(self.name)
-        function, bind = self.function, None
+        function = self.function
+        bind = None
         if self.takes_context:
             ctx = context.new_ctx(self.state_key_serde)
-            function, bind = _with_context(function, ctx), ctx.bind
+            function = _with_context(function, ctx)
+            bind = ctx.bind
         if self.input_value_serde in (None, self.state_serde) and not self.state_serde.is_immutable:
             function = _with_own_state(function, self.running_serde(context))
         value_serde = self.input_value_serde
@@ -446,7 +450,8 @@ class WindowedFoldNode(FoldNode):
     @cached_property
     def panes(self) -> Panes | None:
         """A count may become a function, and a column that is not exact may be added."""
-        window, ready = self.window, self.aggregation
+        window = self.window
+        ready = self.aggregation
         if not (isinstance(window, HoppingWindow) and self.emits_on_close):
             return None
         if window.size_ms < HOPS_MIN * window.every_ms or window.time_per_key:
@@ -643,10 +648,13 @@ def _with_context(function: Callable[..., Any], context: Ctx) -> Callable[[Any, 
 
 def _row_fold(node: FoldNode, context: Ctx | None) -> Callable[[Any, tuple[Any, Any]], Any]:
     """A fold that subtracts the old row from the state and adds the new one."""
-    function, undo, init = node.function, node.undo, node.init
+    function = node.function
+    undo = node.undo
+    init = node.init
     if node.aggregation is not None:
         undo = node.aggregation.undo(node.name)
-        function, init = node.aggregation.update, node.aggregation.init
+        function = node.aggregation.update
+        init = node.aggregation.init
     if function is None:
         return partial(_count_rows, node.name)
     assert undo is not None, "checked when the topology was compiled"

@@ -48,7 +48,8 @@ class FrameNode(FunctionNode, OperatorNode):
         )
 
     def build(self, context: StepContext) -> FrameStep:
-        function, pulse = self.function, context.pulse
+        function = self.function
+        pulse = context.pulse
 
         def call(frame: Any) -> Any:
             if pulse.is_due:

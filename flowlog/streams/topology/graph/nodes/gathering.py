@@ -55,7 +55,8 @@ class HeldRowsNode(SideStoreNode):
         return HELD_ROWS_LAYOUT
 
     def build(self, context: StepContext) -> HeldRows:
-        table, stores = self.table, context.stores
+        table = self.table
+        stores = context.stores
         return HeldRows(
             stores[self.name], stores[table.name], table.stored_value, table.result_serde.decode
         )

@@ -62,7 +62,8 @@ class JoinInputNode(Node):
     @property
     def used_fields(self) -> set[str] | None:
         """A join of streams stores a stand-in's JSON, so no function before it may have had the value."""
-        [parent], [join] = self.parents, self.children
+        [parent] = self.parents
+        [join] = self.children
         is_first = parent.decodes_stream or parent.changes_key
         if not (is_first and isinstance(join, StreamJoinNode)) or join.keeps_versions:
             return None
@@ -367,7 +368,8 @@ class HistoryNode(StoreNode):
         return StoreLayout(RowKind("replaced row", KeyAfter(TIMESTAMP_BYTES), Expiry.WHEN_DUE))
 
     def build(self, context: StepContext) -> TableHistory:
-        table, serde = context.operator_of(self.table, Table), self.table.result_serde
+        table = context.operator_of(self.table, Table)
+        serde = self.table.result_serde
         store = context.stores[self.name]
         history = TableHistory(store, serde, table.value_of, context.expects_records)
         table.watchers[self.name] = history.watch

@@ -224,7 +224,8 @@ class TopRowsNode(PrivateRowsNode):
         return _lists_layout(self.expires_with)
 
     def build(self, context: StepContext) -> TopRows:
-        order_of, decode = self.repeatable(self.order_of), self._input.row_serde.decode
+        order_of = self.repeatable(self.order_of)
+        decode = self._input.row_serde.decode
         top = TopRows(
             self.name,
             context.stores[self.name],
@@ -352,7 +353,8 @@ class RowJoinNode(PrivateRowsNode):
     def _encoded_values(self) -> tuple[Callable[[bytes], Any], ...]:
         def reader(value_of: Callable[[Any], Any], parent: Node) -> Callable[[bytes], Any]:
             assert isinstance(parent, ChangesNode), parent.name
-            read, decode = self.repeatable(value_of), parent.row_serde.decode
+            read = self.repeatable(value_of)
+            decode = parent.row_serde.decode
             return lambda row: read(decode(row))
 
         return tuple(map(reader, self.compared, self.parents))

@@ -56,7 +56,8 @@ class StateMapNode(SideStoreNode, UserStateNode):
         return StoreLayout(RowKind("entry of a map", leading_key, self.ttl_expiry))
 
     def build(self, context: StepContext) -> StateMaps:
-        store, serde = context.stores[self.name], self.running_serde(context)
+        store = context.stores[self.name]
+        serde = self.running_serde(context)
         if self.ttl_ms is None:
             return StateMaps(store, serde)
         return ExpiringMaps(store, serde, ttl_ms=self.ttl_ms)
@@ -126,7 +127,8 @@ class StatefulNode(CallingNode, UserStateNode):
         return row_per_key(self.ttl_expiry)
 
     def build(self, context: StepContext) -> StatefulStep:
-        ctx, state = context.new_ctx(self.state_key_serde), State[Any]()
+        ctx = context.new_ctx(self.state_key_serde)
+        state = State[Any]()
         maps = {
             name: context.operator_of(map_node, StateMaps) for name, map_node in self.maps.items()
         }
@@ -144,7 +146,10 @@ class StatefulNode(CallingNode, UserStateNode):
             check=check,
             resource=context.resource,
         )
-        call, timers, parked, wall_timers = inject(self.function), None, None, None
+        call = inject(self.function)
+        timers = None
+        parked = None
+        wall_timers = None
         if self.schedule is not None:
             timers = StreamTimers(
                 self.name,

@@ -108,7 +108,8 @@ class ModuleSource:
             if isinstance(scope, FunctionSyntax):
                 for parameter in parameters_of(scope):
                     bindings[parameter.arg].append(Binding(parameter, ()))
-            variables, changes = set(bindings), []
+            variables = set(bindings)
+            changes = []
             for statement, headers in _statements_in(scope, ()):
                 for name, is_bound, causes in _effects_of(statement):
                     changes.append((name, Binding(statement, (*headers, *causes))))
@@ -203,7 +204,8 @@ def _contains(function: FunctionSyntax, code: CodeType) -> bool:
     ]
     if not spans:  # Python may note no position for a constant that is returned.
         return isinstance(body, ast.Constant) and body.value == code.co_consts[-1]
-    first, last = (body.lineno, body.col_offset), (body.end_lineno or 0, body.end_col_offset or 0)
+    first = (body.lineno, body.col_offset)
+    last = (body.end_lineno or 0, body.end_col_offset or 0)
     return all(first <= start and end <= last for start, end in spans)
 
 

@@ -39,7 +39,8 @@ class Uses(NamedTuple):
 
 @lru_cache(maxsize=4096)
 def uses_of(code: CodeType) -> Uses:
-    variables, members = set(), set()
+    variables = set()
+    members = set()
     for inner in codes_in(code):
         for instruction in dis.get_instructions(inner):
             if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):

@@ -133,12 +133,14 @@ def declaring_syntax(
 def _bindings_of(syntax: ast.AST, place: Place, own: OwnCode) -> Iterator[tuple[Binding, Place]]:
     """The statements that make the value of a name, or of a module's attribute."""
     if isinstance(syntax, ast.Name):
-        name, place = syntax.id, place.of_variable(syntax.id)
+        name = syntax.id
+        place = place.of_variable(syntax.id)
     elif isinstance(syntax, ast.Attribute) and (owner := dotted_name(syntax.value)):
         module = place.value_of(*owner)
         if not (inspect.ismodule(module) and own.has_module(vars(module))):
             return
-        name, place = syntax.attr, Place.of(vars(module))
+        name = syntax.attr
+        place = Place.of(vars(module))
     else:
         return
     for binding in place.bindings.get(name, ()):

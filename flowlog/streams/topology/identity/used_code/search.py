@@ -89,7 +89,9 @@ class CodeSearch:
         self.texts = defaultdict[str, set[str]](set)
         self.values: list[tuple[str, object]] = []
         self.steps: set[Node] = set()
-        self._own, self._declarations, self._by_value = own, list(declarations), by_value
+        self._own = own
+        self._declarations = list(declarations)
+        self._by_value = by_value
         self._left: list[Callable[[], None]] = []
         self._seen: dict[object, object] = {}
         self._named: set[str] = set()
@@ -249,7 +251,8 @@ class CodeSearch:
     def _follow_function(self, function: FunctionType) -> None:
         if not self._is_new(function):
             return
-        module, uses = Place.of(function.__globals__), uses_of(function.__code__)
+        module = Place.of(function.__globals__)
+        uses = uses_of(function.__code__)
         syntax = module.source.function_of(function.__code__)
         self.add_member_names(uses.members | {*uses.variables}.intersection(_USING_ALL_FIELDS))
         self.add((function.__defaults__, function.__kwdefaults__))

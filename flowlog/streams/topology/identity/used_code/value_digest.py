@@ -40,7 +40,8 @@ class ValueDigest:
     def __init__(self, own: OwnCode, value: object, left_out: str | None = None) -> None:
         """`left_out`: a text object that does not count."""
         self.named: set[Node] = set()
-        self._own, self._left_out = own, left_out
+        self._own = own
+        self._left_out = left_out
         self._search = search = CodeSearch(own, by_value=True)
         self._followed: dict[int, tuple[int, object]] = {}
         """By id, each object's number. Holding the object keeps its id from being used again."""
@@ -93,7 +94,8 @@ class ValueDigest:
         return self._class_text(value) if isinstance(value, type) else self._instance_text(value)
 
     def _function_text(self, function: FunctionType) -> str:
-        code, namespace = function.__code__, function.__globals__
+        code = function.__code__
+        namespace = function.__globals__
         held: list[object] = [function.__defaults__, function.__kwdefaults__]
         held += (content for _, content in enclosed_by(function))
         if self._own.has(function):
