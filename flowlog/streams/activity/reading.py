@@ -79,7 +79,7 @@ def waiting_count(positions: Mapping[TopicPart, TaskPosition]) -> int:
 
 
 def waiting_steps(positions: Mapping[TopicPart, TaskPosition]) -> list[str]:
-    """The steps that have the records of `waiting_count`."""
+    """The steps in which the records of `waiting_count` wait."""
     return sorted(
         {
             step

@@ -36,6 +36,19 @@ _LEFT_OUT: Final = "view %s leaves out a row until a total has input: %s"
 
 
 def with_empty_totals_excused(plan: Plan, view: str) -> Plan:
+    """Guard each expression that reads a total and can fail, so that an empty total skips the row.
+
+    Before, where `total` is `SELECT count(*) AS n FROM orders`:
+
+        SELECT CAST(sold / total.n AS INT) FROM products, total
+
+    After, where `works` is false, and logs a warning for `view`, if its argument fails:
+
+        SELECT CAST(sold / total.n AS INT) FROM products, total
+        WHERE total.n IS DISTINCT FROM 0 OR works(CAST(sold / total.n AS INT))
+
+    A filter or a join gets the guard as its first condition.
+    """
     plan = plan.map_inputs(lambda child: with_empty_totals_excused(child, view))
     if isinstance(plan, Project) and (guard := _guard(plan, plan.expressions, view)):
         return replace(plan, input=Filter(plan.input, (guard,)))

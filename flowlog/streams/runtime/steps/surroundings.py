@@ -55,7 +55,7 @@ class Surroundings:
     rewrites: dict[tuple[str, int], Rewrite] = field(default_factory=dict)
     """By store and partition. They outlast a rollback, which makes the tasks anew."""
     joined_newer_rows: set[str] = field(default_factory=set)
-    """The steps that have; see `NewerRows`."""
+    """The steps that joined a row newer than their record; see `NewerRows`."""
     out_of_order: dict[str, str] = field(default_factory=dict)
     """By step, the warning that its records have come out of order; see `OrderWatch`."""
 
