@@ -88,7 +88,9 @@ class Listener:
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
         failed: OSError | None = None
-        for family, address in dict.fromkeys((row[0], row[4]) for row in found):
+        for family, address in dict.fromkeys(
+            (family, address) for family, _, _, _, address in found
+        ):
             try:
                 self._sockets.append(_bound(family, address))
             except OSError as error:

@@ -17,6 +17,7 @@ SQLITE_DIGITS: Final = 15
 SQLITE_SCALE: Final = 4
 """A decimal that may have more digits is still a number if it has at most so many places, as amounts
 of money do. The sink then stores the rare longer value as text. Any other decimal is text."""
+_IN_POSTGRES, _IN_SQLITE, _IN_MYSQL = range(3)
 _COLUMN_TYPES: Final[dict[Kind, tuple[str, str, str]]] = {
     "bool": ("BOOLEAN", "BOOLEAN", "BOOLEAN"),
     "int": ("BIGINT", "INTEGER", "BIGINT"),
@@ -93,7 +94,7 @@ def postgres_type(described: DataType) -> str:
             return "TIME WITH TIME ZONE"
         case DataType("int", bits=64, is_unsigned=True):
             return "NUMERIC(20,0)"
-    return _COLUMN_TYPES[described.column_kind][0]
+    return _COLUMN_TYPES[described.column_kind][_IN_POSTGRES]
 
 
 def sqlite_type(described: DataType) -> str:
@@ -103,7 +104,7 @@ def sqlite_type(described: DataType) -> str:
     is_short = precision <= SQLITE_DIGITS or scale <= SQLITE_SCALE
     if precision > 0 and is_short and 0 <= scale <= precision:
         return "NUMERIC"
-    return _COLUMN_TYPES[described.column_kind][1]
+    return _COLUMN_TYPES[described.column_kind][_IN_SQLITE]
 
 
 def mysql_type(described: DataType, *, key_length: int | None = None) -> str:
@@ -113,7 +114,7 @@ def mysql_type(described: DataType, *, key_length: int | None = None) -> str:
         return f"{'VARBINARY' if kind == 'bytes' else 'VARCHAR'}({key_length})"
     if (kind, described.bits, described.is_unsigned) == ("int", 64, True):
         return "BIGINT UNSIGNED"
-    return _COLUMN_TYPES[kind][2]
+    return _COLUMN_TYPES[kind][_IN_MYSQL]
 
 
 def split_sizes(spelled: str) -> tuple[str, list[int]]:

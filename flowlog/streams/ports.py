@@ -38,6 +38,13 @@ OutRow = tuple[bytes | None, bytes | None, int, "Headers | None", Any]
 """Key, value, timestamp in ms, headers, and the message that it came from (None: a table's row; or
 a `SentBy`)."""
 
+OUT_KEY: Final = 0
+OUT_VALUE: Final = 1
+OUT_TIMESTAMP: Final = 2
+OUT_HEADERS: Final = 3
+OUT_MESSAGE: Final = 4
+
+
 Refused = tuple[Exception, OutRow]
 """A row that cannot be written (too large, for example), and the reason."""
 

@@ -351,7 +351,8 @@ class WorkerSimulation:
             if slot is not None and due_s == step_s:
                 self._step(slot)
             else:
-                heappop(self._planned)[2]()
+                _, _, action = heappop(self._planned)
+                action()
 
     def _sleep(self, duration_s: float) -> None:
         """Run the others while a worker waits within its step. Fail if it waits for ever."""

@@ -15,7 +15,19 @@ from typing import Any, Final, Literal, Self
 
 from .expressions import Column, Expr, SortKey, SqlValueError, constant, is_constant, value_of
 from .sources import Source
-from .terms import Namer, Output, Ref, by_ref, conjuncts, inlined, is_call, or_null, ref, refs
+from .terms import (
+    OUTPUT_COLUMN,
+    Namer,
+    Output,
+    Ref,
+    by_ref,
+    conjuncts,
+    inlined,
+    is_call,
+    or_null,
+    ref,
+    refs,
+)
 
 Show = Callable[[Expr], str]
 Key = tuple[Ref, ...]
@@ -286,7 +298,8 @@ class Aggregate(Unary):
 
     def line(self, show: Show) -> str:
         groups = (
-            _listed([group], show) + " or null" * group[0].type.nullable for group in self.groups
+            _listed([group], show) + " or null" * group[OUTPUT_COLUMN].type.nullable
+            for group in self.groups
         )
         return f"group by ({', '.join(groups)}) with ({_listed(self.aggregates, show)})"
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import replace
-from typing import TypeGuard
+from typing import Final, TypeGuard
 
 from .expressions import Call, Column, Expr, call, remembered
 from .expressions.tree import SPELLED_OUT_MAX
@@ -16,6 +16,9 @@ from .expressions.tree import SPELLED_OUT_MAX
 Ref = tuple[str, str]
 Output = tuple[Column, Expr]
 """A column, and what it is computed from."""
+
+OUTPUT_COLUMN: Final = 0
+OUTPUT_EXPR: Final = 1
 
 
 class Namer:

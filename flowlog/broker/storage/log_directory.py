@@ -90,7 +90,7 @@ class DeletedLogs:
         """Remove the directories whose delay has passed; return how many."""
         now_ms = self._clock.monotonic_ms()
         due = [path for due_ms, path in self._to_remove if due_ms <= now_ms]
-        self._to_remove = [row for row in self._to_remove if row[0] > now_ms]
+        self._to_remove = [(due_ms, path) for due_ms, path in self._to_remove if due_ms > now_ms]
         for path in due:
             self.remove(path)
         return len(due)

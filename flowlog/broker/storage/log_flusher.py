@@ -254,7 +254,8 @@ class LogFlusher:
         """Advance the recovery point after the job succeeded."""
         job.release()
         if job.epochs is not None:
-            self._epochs_version = max(self._epochs_version, job.epochs[2])
+            _, _, version = job.epochs
+            self._epochs_version = max(self._epochs_version, version)
         if job.generation == self.generation:
             self.recovery_point = max(self.recovery_point, job.end_offset)
 

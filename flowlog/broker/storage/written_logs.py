@@ -161,7 +161,8 @@ class WrittenLogs:
         """Clear a log's entry before its files are removed or truncated. Raises OSError."""
         noted = self._noted.pop(log, None)
         if noted is not None:
-            self._write(f"{noted[2]} 0 {NOTHING}\n".encode())
+            _, _, start = noted
+            self._write(f"{start} 0 {NOTHING}\n".encode())
 
     def _note(self, log: PartitionLog) -> str:
         end_offset = log.log_end_offset

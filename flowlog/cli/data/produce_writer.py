@@ -15,7 +15,7 @@ from typing import Final
 from flowlog.cli.common.text import plural
 from flowlog.client.cluster import Cluster
 from flowlog.client.direct.brokers import Brokers
-from flowlog.client.direct.producer import Producer
+from flowlog.client.direct.producer import BODY_RECORDS, Producer
 from flowlog.client.direct.settings import unsupported
 from flowlog.client.errors import ClientError
 from flowlog.client.records import Headers
@@ -138,7 +138,7 @@ class BatchLoader:
     def _hand_over(self, *, everything: bool) -> None:
         for body in self._batcher.take(everything):
             self._producer.add(self._topic, body)
-            self._unconfirmed_bytes += len(body[4])
+            self._unconfirmed_bytes += len(body[BODY_RECORDS])
         self._producer.pump()
 
     def _confirm(self) -> None:

@@ -108,7 +108,9 @@ class Dialer:
         except (OSError, UnicodeError) as error:
             raise UnreachableError({address: error}) from None
         known = self.pin.reached.get(address)
-        ips = sorted(dict.fromkeys(str(entry[4][0]) for entry in found), key=lambda ip: ip != known)
+        ips = sorted(
+            dict.fromkeys(str(ip) for _, _, _, _, (ip, *_) in found), key=lambda ip: ip != known
+        )
         silent = []
         for ip in ips if len(ips) > 1 else ():
             try:

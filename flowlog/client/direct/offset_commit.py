@@ -17,6 +17,11 @@ from .rows import Check, checking, topic_rows
 Membership = tuple[str, str, int, str | None]
 """The group, the member's id, its epoch or generation, and its instance id."""
 
+MEMBERSHIP_GROUP: Final = 0
+MEMBERSHIP_MEMBER_ID: Final = 1
+MEMBERSHIP_EPOCH: Final = 2
+MEMBERSHIP_INSTANCE_ID: Final = 3
+
 
 class OffsetEntry(NamedTuple):
     """A committed offset; -1 if there is none."""
@@ -66,9 +71,15 @@ def _stored_bytes(entry: OffsetEntry) -> int:
 
 def commit_offsets(brokers: Brokers, offsets: Offsets, member: Membership) -> Call:
     """The call that commits them outside a transaction."""
-    target = CoordinatorOf(GROUP, member[0])
-    versions = (2 if member[3] is None else 7, 9)
-    return Call(brokers, target, commit_request(offsets, member), versions, commit_check(member[0]))
+    target = CoordinatorOf(GROUP, member[MEMBERSHIP_GROUP])
+    versions = (2 if member[MEMBERSHIP_INSTANCE_ID] is None else 7, 9)
+    return Call(
+        brokers,
+        target,
+        commit_request(offsets, member),
+        versions,
+        commit_check(member[MEMBERSHIP_GROUP]),
+    )
 
 
 def commit_request(offsets: Offsets, member: Membership) -> Any:

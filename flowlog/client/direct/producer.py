@@ -67,6 +67,13 @@ _FORGOTTEN: Final = ("UNKNOWN_PRODUCER_ID", "OUT_OF_ORDER_SEQUENCE_NUMBER")
 
 Body = tuple[int, int, int, int, bytes]
 """As `Batcher.take` returns it: partition, count, first and highest timestamp, records."""
+
+BODY_PARTITION: Final = 0
+BODY_COUNT: Final = 1
+BODY_FIRST_TIMESTAMP: Final = 2
+BODY_MAX_TIMESTAMP: Final = 3
+BODY_RECORDS: Final = 4
+
 GiveUp = Callable[[], bool]
 """Called every `STALL_S` of a wait; true ends it."""
 
@@ -170,7 +177,7 @@ class Producer:
         if self.error is not None:
             return
         codec = self._codec
-        records = body[4]
+        records = body[BODY_RECORDS]
         if codec is not Codec.NONE:
             packed = compress(codec, records)
             codec, records = (
@@ -178,13 +185,13 @@ class Producer:
             )
         encoded = bytearray(HEADER_BYTES)
         encoded += records
-        part = (topic, body[0])
+        part = (topic, body[BODY_PARTITION])
         now_s = time.monotonic()
         if not self._queues:
             self._next_look_s = now_s + STALL_S
         if (queue := self._queues.get(part)) is None:
             queue = self._queues[part] = _Queue(part)
-        queue.batches.append(_Batch((*body[:4], b""), encoded, codec, now_s))
+        queue.batches.append(_Batch((*body[:BODY_RECORDS], b""), encoded, codec, now_s))
         self.size_bytes += len(encoded)
 
     def partition_count(self, topic: str) -> int:
@@ -524,7 +531,7 @@ class LastingProducer(Producer):
         super().fail(error)
 
     def _finish_first(self, queue: _Queue, outcome: int | ClientError) -> None:
-        count = queue.batches[0].body[1]
+        count = queue.batches[0].body[BODY_COUNT]
         super()._finish_first(queue, outcome)
         self._report(queue.part, count, outcome)
 
@@ -532,7 +539,7 @@ class LastingProducer(Producer):
         batch = queue.batches[0]
         part = queue.part
         queue.rewind()
-        was_first = self._sequences.get(part) == batch.body[1]
+        was_first = self._sequences.get(part) == batch.body[BODY_COUNT]
         if batch.is_numbered:
             batch.is_numbered = False
             self._sequences[part] = 0

@@ -27,7 +27,14 @@ from flowlog.wire import messages
 from .brokers import GROUP, TRANSACTION, Brokers, CoordinatorOf
 from .call import Call
 from .connection import Range
-from .offset_commit import Membership, Offsets, commit_check, rows_by_topic, split_commit
+from .offset_commit import (
+    MEMBERSHIP_GROUP,
+    Membership,
+    Offsets,
+    commit_check,
+    rows_by_topic,
+    split_commit,
+)
 from .producer import DeliveryError, GiveUp, Producer
 from .rows import checking, raise_worst, topic_rows
 
@@ -88,7 +95,7 @@ class TransactionalProducer(Producer):
 
     def send_offsets(self, offsets: Offsets, member: Membership, give_up: GiveUp) -> bool:
         """Add offsets to the transaction. Returns and raises as `initialize`; it may be repeated."""
-        group = member[0]
+        group = member[MEMBERSHIP_GROUP]
         self.is_open = True
         if self.protocol_version < 2:
             adding = messages.add_offsets_to_txn.AddOffsetsToTxnRequest(

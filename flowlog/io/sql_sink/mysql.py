@@ -156,9 +156,10 @@ class MySql(Dialect):
                     hint=f"run: ALTER TABLE {_backquoted(name)} ENGINE = InnoDB",
                 )
         rows = session.rows(f"SHOW FULL COLUMNS FROM {table}")
-        self._collations = {row[0]: row[2] for row in rows}
+        self._collations = {column: collation for column, _, collation, *_ in rows}
         self._has_serial = any(
-            "auto_increment" in row[6] and row[0] not in self._target.names for row in rows
+            "auto_increment" in extra and column not in self._target.names
+            for column, _, _, _, _, _, extra, *_ in rows
         )
         return [
             _found(name, spelled, default, extra, is_nullable=nullable != "NO")

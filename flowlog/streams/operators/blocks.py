@@ -25,7 +25,7 @@ from flowlog.streams.windows.kinds import SessionWindow, TumblingWindow, WindowK
 
 from .column_batch import ColumnBatch
 from .group_fold import GroupFold
-from .rows import Row
+from .rows import ROW_VALUE, Row
 
 BLOCK_HEADER: Final = "flowlog.block"
 STATE_BYTES_MAX: Final = 16_384
@@ -75,7 +75,7 @@ def taking_blocks(
 
 def record_count(rows: Iterable[Row]) -> int:
     """How many records the rows stand for."""
-    return sum(row[1].count if type(row[1]) is Block else 1 for row in rows)
+    return sum(row[ROW_VALUE].count if type(row[ROW_VALUE]) is Block else 1 for row in rows)
 
 
 @dataclass(frozen=True, slots=True)

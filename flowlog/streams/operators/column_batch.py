@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import compress
 from math import gcd
-from typing import Any
+from typing import Any, Final
 
 from flowlog.records.native import codec
 from flowlog.streams.column_functions import ColumnFunction, Fields
@@ -19,6 +19,13 @@ from .rows import Row
 
 Group = tuple[Any, ...]
 """Key, start of the pane, latest time, number of records; then each column's values except None."""
+
+GROUP_KEY: Final = 0
+GROUP_START: Final = 1
+GROUP_LATEST_TIME: Final = 2
+GROUP_COUNT: Final = 3
+GROUP_COLUMNS: Final = 4
+_KEY_AND_START: Final = slice(GROUP_LATEST_TIME)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +105,11 @@ class ColumnBatch:
 
     def places_of(self, window: WindowKind | None, chosen_groups: Sequence[Group]) -> list[int]:
         """The indexes of the records in some of its groups."""
-        wanted = {group[:2] for group in chosen_groups}
+        wanted = {group[_KEY_AND_START] for group in chosen_groups}
         groups, _ = self.groups(window, range(len(self)))
-        return [index for group in groups if group[:2] in wanted for index in group[4]]
+        return [
+            index
+            for group in groups
+            if group[_KEY_AND_START] in wanted
+            for index in group[GROUP_COLUMNS]
+        ]

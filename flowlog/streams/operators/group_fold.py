@@ -15,7 +15,7 @@ from flowlog.streams.column_functions import ColumnFunction
 from flowlog.streams.records import UNSET
 from flowlog.streams.state.entry import Entry
 
-from .column_batch import ColumnBatch, Group
+from .column_batch import GROUP_COUNT, GROUP_LATEST_TIME, ColumnBatch, Group
 
 GroupUpdate = Callable[[Any, Group], Any]
 """From a state to the state after a group's records. If it raises, it has changed nothing."""
@@ -80,7 +80,7 @@ class GroupFold:
 
 
 def _add_size(count: int, group: Group) -> Any:
-    return count + group[3]
+    return count + group[GROUP_COUNT]
 
 
 COUNT_GROUPS: Final = GroupFold(_add_size)
@@ -101,8 +101,8 @@ def fold_groups(
         except Exception:  # Its records are folded one by one, which finds the bad ones.
             failed.append(group)
             continue
-        if group[2] > entry.timestamp_ms:
-            entry.timestamp_ms = group[2]
+        if group[GROUP_LATEST_TIME] > entry.timestamp_ms:
+            entry.timestamp_ms = group[GROUP_LATEST_TIME]
         if not entry.is_dirty:
             entry.is_dirty = True
             dirty.append(entry)

@@ -12,6 +12,14 @@ task's stream time in ms including this record."""
 Record = tuple[bytes | None, Any, int, Any, int, Any]
 """A `Row` plus headers."""
 
+ROW_KEY: Final = 0
+ROW_VALUE: Final = 1
+ROW_TIMESTAMP: Final = 2
+ROW_MESSAGE: Final = 3
+ROW_STREAM_TIME: Final = 4
+ROW_HEADERS: Final = 5
+
+
 OnFailure = Callable[[Exception, Row | Record], None]
 """Called with a row whose function raised; returns to skip the row, or raises to stop."""
 
@@ -29,3 +37,13 @@ How = Literal["inner", "left", "outer"]
 
 LEFT: Final = 0
 RIGHT: Final = 1
+
+
+def is_table_update(row: Row | Record) -> bool:
+    """Whether a table has emitted the row, so that no single message is its cause."""
+    return row[ROW_MESSAGE] is None
+
+
+def with_value(row: Row | Record, value: Any) -> Any:
+    """The same kind of row with another value."""
+    return row[ROW_KEY], value, *row[ROW_TIMESTAMP:]

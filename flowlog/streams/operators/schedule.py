@@ -171,7 +171,8 @@ class Schedule(Operator):
 
     def _take_spilled(self) -> None:
         for entry, _ in self._spilled.take(max(1, min(self.step_rows, self.cache_entries // 2))):
-            self._due_ms[entry[1]] = entry[0]
+            due_ms, key = entry
+            self._due_ms[key] = due_ms
             heappush(self._heap, entry)
 
     def _read(self, key: bytes) -> tuple[int, bytes]:

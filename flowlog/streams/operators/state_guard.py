@@ -22,7 +22,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Entry
 
 from .fold import Fold, inlined
-from .rows import Row
+from .rows import ROW_KEY, ROW_MESSAGE, ROW_TIMESTAMP, ROW_VALUE, Row
 
 LARGE_STATE_BYTES: Final = 256
 
@@ -88,13 +88,13 @@ class StateGuard:
 
     def next_state(self, fold: Fold, entry: Entry, row: Row) -> Any:
         """The state after a row, which the caller must put into the entry. A failure is undone and raised."""
-        if type(row[1]) is Folded:
-            return Tombstone if row[1].deleted else entry.value
+        if type(row[ROW_VALUE]) is Folded:
+            return Tombstone if row[ROW_VALUE].deleted else entry.value
         self.save(entry)
         try:
             if fold.bind is not None:
-                fold.bind(row[3], entry.key, row[2])
-            state = fold.next_state(entry.value, row[1])
+                fold.bind(row[ROW_MESSAGE], entry.key, row[ROW_TIMESTAMP])
+            state = fold.next_state(entry.value, row[ROW_VALUE])
             entry.encoded = self.check(state)
         except Exception:
             self.undo(entry)
@@ -103,8 +103,10 @@ class StateGuard:
 
     def next_states(self, fold: Fold, entries: Sequence[Entry], row: Row) -> list[Any]:
         """Like `next_state`, for several windows. If one fails, all are undone."""
-        if type(row[1]) is Folded:
-            return [Tombstone if entry in row[1].deleted else entry.value for entry in entries]
+        if type(row[ROW_VALUE]) is Folded:
+            return [
+                Tombstone if entry in row[ROW_VALUE].deleted else entry.value for entry in entries
+            ]
         for entry in entries:
             self.save(entry)
         try:
@@ -159,16 +161,16 @@ class StateGuard:
         self._is_folding_ahead = True
         try:
             for position, row in enumerate(rows):
-                key = row[0]
+                key = row[ROW_KEY]
                 if key in ended_keys or not (entries := entries_of(row)):
                     ended_keys.add(key)
                     continue
                 folded = _FOLDED
                 try:
                     if fold.bind is not None:
-                        fold.bind(row[3], key, row[2])
+                        fold.bind(row[ROW_MESSAGE], key, row[ROW_TIMESTAMP])
                     # A second call must get the value as the first one got it.
-                    value = row[1] if fold.only_reads_values else copy_value(row[1])
+                    value = row[ROW_VALUE] if fold.only_reads_values else copy_value(row[ROW_VALUE])
                     for entry in entries:
                         if entry not in states:
                             self.save(entry)
@@ -187,14 +189,18 @@ class StateGuard:
                     failed_keys.add(key)
                     ended_keys.add(key)
                     continue
-                marked_rows[position] = (key, folded if outcome is None else outcome(), *row[2:])
+                marked_rows[position] = (
+                    key,
+                    folded if outcome is None else outcome(),
+                    *row[ROW_TIMESTAMP:],
+                )
         finally:
             self._is_folding_ahead = False
         self._keep_or_undo(states, failed_keys)
         if not failed_keys:
             return marked_rows
         pairs = zip(rows, marked_rows, strict=True)
-        return [row if row[0] in failed_keys else marked for row, marked in pairs]
+        return [row if row[ROW_KEY] in failed_keys else marked for row, marked in pairs]
 
     def _keep_or_undo(self, states: dict[Entry, Any], failed_keys: set[bytes]) -> None:
         """Put the new states into their entries. A key whose state cannot be stored joins the failed ones."""

@@ -128,10 +128,12 @@ class MarkWriter:
         for written in self._plan.writes:
             is_plain = written.reports_progress and self._is_direct(written)
             row = self._output.last_row(written.name) if is_plain else None
-            if row is not None and (
-                written.name in self.retimed or (row[4] is not None and row[2] != time_of(row[4]))
-            ):
-                self.retimed[written.name] = row[2]
+            if row is not None:
+                _, _, timestamp_ms, _, message = row
+                if written.name in self.retimed or (
+                    message is not None and timestamp_ms != time_of(message)
+                ):
+                    self.retimed[written.name] = timestamp_ms
 
     def clocks_of(self, step: Any) -> list[StreamTime]:
         """The times by which a step releases records into loops; none if it goes by stream time."""

@@ -21,7 +21,14 @@ from flowlog.records.native import codec
 
 from .inputs import InputTopic
 from .marks import CARRIED, EVERYTHING, UNKNOWN_WRITER, is_signed, signature, take_signature
-from .sorted_rows import Row, SortedRows
+from .sorted_rows import (
+    SORTED_MESSAGE,
+    SORTED_OFFSET,
+    SORTED_PLACE_END,
+    SORTED_TIME,
+    Row,
+    SortedRows,
+)
 from .writer_commits import WriterCommits
 from .writers import Writers
 
@@ -125,7 +132,7 @@ class MergedInput(InputTopic):
         first_offset = messages[0].offset()
         is_native = codec and type(messages[0]) is codec.Message and not self.adjusts_times
         is_unsigned = is_native and not any(map(is_signed, messages))  # It has a sole writer.
-        if not self._rows or self._rows[0][0] > self._carried_ms:
+        if not self._rows or self._rows[0][SORTED_TIME] > self._carried_ms:
             self._carried.clear()
         index = 0
         carried = self._carried
@@ -144,8 +151,12 @@ class MergedInput(InputTopic):
             if adjusts_times:
                 time_ms = self._sort_time(message, time_ms)
             before = last.get(writer)
-            if before and time_ms < before[0] and (before[1] >= first_offset or self._has(before)):
-                time_ms = before[0]
+            if (
+                before
+                and time_ms < before[SORTED_TIME]
+                and (before[SORTED_OFFSET] >= first_offset or self._has(before))
+            ):
+                time_ms = before[SORTED_TIME]
             if CARRIED <= writer < UNKNOWN_WRITER:
                 carried[message.key()] = max(time_ms, carried.get(message.key(), -1))
                 self._carried_ms = max(self._carried_ms, time_ms)
@@ -167,7 +178,7 @@ class MergedInput(InputTopic):
         written_s = min(self.progress.ends.written_s(self._end_offset - 1), self.commits.written_s)
         if self._arrivals and written_s <= self._arrivals[-1][0]:
             written_s = self._arrivals.pop()[0]
-        self._arrivals.append((written_s, self._rows[-1][:2]))
+        self._arrivals.append((written_s, self._rows[-1][:SORTED_PLACE_END]))
 
     def _sort_time(self, message: Any, time_ms: int) -> float:
         """The time by which a message is sorted.
@@ -180,19 +191,19 @@ class MergedInput(InputTopic):
         """Apply a mark, and return a time that sorts it after its writers' records."""
         writers, _, time_ms, _ = self.received.note(message)
         for writer, row in self._last.items():
-            if row[0] > time_ms and (writers >> writer & 1 or writer == UNKNOWN_WRITER):
-                time_ms = row[0]  # A sole writer does not sign.
+            if row[SORTED_TIME] > time_ms and (writers >> writer & 1 or writer == UNKNOWN_WRITER):
+                time_ms = row[SORTED_TIME]  # A sole writer does not sign.
         return time_ms
 
     def _has(self, row: Row) -> bool:
-        index = self._rows.count_before(*row[:2])
-        return index < len(self) and self._rows[index][3] is row[3]
+        index = self._rows.count_before(*row[:SORTED_PLACE_END])
+        return index < len(self) and self._rows[index][SORTED_MESSAGE] is row[SORTED_MESSAGE]
 
     def weigh(self, messages: Sequence[Any]) -> None:
         self.rescale()
 
     def _head_place(self) -> tuple[int, ...]:
-        return self._rows[0][:2]
+        return self._rows[0][:SORTED_PLACE_END]
 
     @property
     def _held_max(self) -> int:
@@ -208,7 +219,7 @@ class MergedInput(InputTopic):
 
     @property
     def head_ms(self) -> int:
-        return int(self._rows[0][0])
+        return int(self._rows[0][SORTED_TIME])
 
     @property
     def last_ms(self) -> int:
@@ -281,10 +292,10 @@ class MergedInput(InputTopic):
             count = min(count, max(ready_count, excess))
         self._check_order(count)
         if count:
-            self._taken_ms = int(rows[count - 1][0])
+            self._taken_ms = int(rows[count - 1][SORTED_TIME])
         messages, last_offsets = rows.take(count)
         self.progress.buffered_count -= count
-        while self._arrivals and not (rows and rows[0][:2] <= self._arrivals[0][1]):
+        while self._arrivals and not (rows and rows[0][:SORTED_PLACE_END] <= self._arrivals[0][1]):
             self._arrivals.popleft()
         self._next_offset = None
         for writer, offset in last_offsets.items():

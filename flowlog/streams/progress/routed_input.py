@@ -21,10 +21,12 @@ from flowlog.streams.errors import StateError
 
 from .marks import EVERYTHING
 from .merged_input import MergedInput
+from .sorted_rows import SORTED_MESSAGE
 from .writer_commits import WriterCommits
 from .writers import Writers
 
 _HEAD: Final = struct.Struct(">iqqq???")
+_PARTITION, _OFFSET, _TIMESTAMP, _ROUTER_TIME, _HAS_KEY, _HAS_VALUE, _IS_AHEAD = range(7)
 _CREATE_TIME: Final = 1
 RECENT_KEYS: Final = 10_000
 """A task checks the order of at least so many of its latest keys."""
@@ -49,8 +51,8 @@ class RoutedMessage:
         self._topic = topic
         self._copy = copy
         self._head: tuple[int, ...] = _HEAD.unpack_from(copy.value())
-        self.router_ms = self._head[3]
-        self.is_ahead = self._head[6]
+        self.router_ms = self._head[_ROUTER_TIME]
+        self.is_ahead = self._head[_IS_AHEAD]
 
     @property
     def routed_copy(self) -> Any:
@@ -60,19 +62,19 @@ class RoutedMessage:
         return self._topic
 
     def partition(self) -> int:
-        return self._head[0]
+        return self._head[_PARTITION]
 
     def offset(self) -> int:
-        return self._head[1]
+        return self._head[_OFFSET]
 
     def timestamp(self) -> tuple[int, int]:
-        return _CREATE_TIME, self._head[2]
+        return _CREATE_TIME, self._head[_TIMESTAMP]
 
     def key(self) -> Any:
-        return self._copy.key() if self._head[4] else None
+        return self._copy.key() if self._head[_HAS_KEY] else None
 
     def value(self) -> Any:
-        return self._copy.value()[_HEAD.size :] if self._head[5] else None
+        return self._copy.value()[_HEAD.size :] if self._head[_HAS_VALUE] else None
 
     def headers(self) -> Any:
         return self._copy.headers()
@@ -144,8 +146,8 @@ class RoutedInput(MergedInput):
         older = self._older
         size = _HEAD.size
         for row in map(self._rows.__getitem__, range(count)) if self._checks_order else ():
-            if key := row[3].key():
-                head = row[3].value()[:size]
+            if key := row[SORTED_MESSAGE].key():
+                head = row[SORTED_MESSAGE].value()[:size]
                 last = recent.get(key) or older.get(key)
                 if last and head < last:  # A head begins with the partition and the offset.
                     self._refuse_overtaken(_HEAD.unpack(head), _HEAD.unpack(last))

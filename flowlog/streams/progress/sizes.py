@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from flowlog.records.native import codec
 
-from .sorted_rows import SortedRows
+from .sorted_rows import SORTED_MESSAGE, SORTED_OFFSET, SORTED_PLACE_END, SortedRows
 
 STRIDE_MAX: Final = 64
 """At least one message in so many is measured."""
@@ -45,11 +45,11 @@ class Sizes:
 
     def add_sorted(self, rows: SortedRows, begin: int, messages: Sequence[Any]) -> None:
         """Count the new rows of a `MergedInput`, which are taken by time and offset."""
-        if self._add_light(messages, rows[(begin + len(rows)) // 2][:2]):
+        if self._add_light(messages, rows[(begin + len(rows)) // 2][:SORTED_PLACE_END]):
             return
-        for index, count in _sample(len(rows) - begin, rows[begin][1]):
+        for index, count in _sample(len(rows) - begin, rows[begin][SORTED_OFFSET]):
             row = rows[begin + index]
-            self._push(row[:2], row[3], count)
+            self._push(row[:SORTED_PLACE_END], row[SORTED_MESSAGE], count)
 
     def drop_before(self, head: tuple[int, ...] | None) -> None:
         """Stop counting the messages before this place; with None, all of them."""

@@ -8,10 +8,17 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import Any
+from typing import Any, Final
 
 Row = tuple[Any, int, int, Any]
 """The time that a message is sorted by, its offset, its writer, and the message."""
+
+SORTED_TIME: Final = 0
+SORTED_OFFSET: Final = 1
+SORTED_WRITER: Final = 2
+SORTED_MESSAGE: Final = 3
+SORTED_PLACE_END: Final = 2
+"""The fields before it, the time and the offset, order the rows."""
 
 
 class SortedRows:
@@ -62,8 +69,10 @@ class SortedRows:
         """Remove the first sorted rows; return their messages, and each writer's last offset."""
         rows = self._rows[self._begin : min(self._begin + count, self._sorted_end)]
         self._begin += len(rows)
-        return list(map(itemgetter(3), rows)), dict(map(itemgetter(2, 1), rows))
+        return list(map(itemgetter(SORTED_MESSAGE), rows)), dict(
+            map(itemgetter(SORTED_WRITER, SORTED_OFFSET), rows)
+        )
 
     def lowest_offset(self) -> int:
         """The least offset of any row. There must be a row."""
-        return int(min(map(itemgetter(1), self._rows[self._begin :])))
+        return int(min(map(itemgetter(SORTED_OFFSET), self._rows[self._begin :])))

@@ -204,7 +204,7 @@ class _LiveRows(Rows):
             live, placed = self._service.on_live(self._options, self._first_pages)
             try:
                 for placed_row in placed:
-                    self._last_row = placed_row[1]
+                    _, self._last_row = placed_row
                     yield placed_row
             except FlowlogError:
                 if self._service.versions.current() == live:

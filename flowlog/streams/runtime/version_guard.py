@@ -38,6 +38,7 @@ from flowlog.streams.control.planning.rebuild_plan import reads_what_it_writes, 
 from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.ports import (
     BY_KEY,
+    OUT_TIMESTAMP,
     Admin,
     CommitRefusedError,
     OutRow,
@@ -552,7 +553,7 @@ class _GuardedSender:
                 raise CommitRefusedError(str(error))
         elif topic in self._own_topics or self._may_write(topic):
             if rows and topic not in self._own_topics:
-                self._retention.check(topic, rows[-1][2])
+                self._retention.check(topic, rows[-1][OUT_TIMESTAMP])
             return self._sender.send(topic, rows, partition)
         elif topic in self._letter_topics:
             return self._sender.send(self._failure_topic, list(self._held(topic, rows)), 0)

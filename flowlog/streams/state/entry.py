@@ -22,9 +22,20 @@ pack_timestamp: Final = _TIMESTAMP.pack
 ChangelogRow = tuple[bytes | None, bytes | None, int]
 """Key, value (None: deleted) and timestamp in ms, as they go to one partition of a topic."""
 
+CHANGELOG_KEY: Final = 0
+CHANGELOG_VALUE: Final = 1
+CHANGELOG_TIMESTAMP: Final = 2
+
+
 Update = tuple[bytes, Any, int, bytes | None, bytes | None]
 """A changed row, as a table emits it: key, value (or `Tombstone`), timestamp in ms, the encoded
 value, and the previously emitted encoded value (None: there was none, or it is not needed)."""
+
+UPDATE_KEY: Final = 0
+UPDATE_VALUE: Final = 1
+UPDATE_TIMESTAMP: Final = 2
+UPDATE_ENCODED: Final = 3
+UPDATE_OLD_ENCODED: Final = 4
 
 
 class Entry:

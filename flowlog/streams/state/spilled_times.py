@@ -23,6 +23,9 @@ _WRITTEN_ROWS: Final = 5_000
 Timed = tuple[int, bytes]
 """A time in ms, and a key."""
 
+TIMED_TIME: Final = 0
+TIMED_KEY: Final = 1
+
 
 def clear_spilled(store: Store, prefix: bytes = SPILLED) -> None:
     """Delete what an earlier operator has left."""
@@ -70,9 +73,10 @@ class SpilledTimes:
             if last_row is None:
                 self.first = None
             else:
-                self.last = self._unpack(last_row[0])
+                last_key, _ = last_row
+                self.last = self._unpack(last_key)
                 self._has_last = True
-        return None if self.first is None else self.last[0]
+        return None if self.first is None else self.last[TIMED_TIME]
 
     def add(self, entries: Iterable[tuple[Timed, bytes]]) -> None:
         """Add entries, each with a value. It is faster if they are sorted."""
@@ -110,7 +114,8 @@ class SpilledTimes:
         return self._pack(entry)
 
     def _pack(self, entry: Timed) -> bytes:
-        return self._prefix + (entry[0] + _ZERO_MS).to_bytes(_TIME_BYTES) + entry[1]
+        time_ms, key = entry
+        return self._prefix + (time_ms + _ZERO_MS).to_bytes(_TIME_BYTES) + key
 
     def _unpack(self, key: bytes) -> Timed:
         key_at = len(self._prefix) + _TIME_BYTES

@@ -29,13 +29,16 @@ class StoredMessage(msgspec.Struct, array_like=True):
         )
 
     def topic(self) -> str:
-        return self.place[0]
+        topic, _, _ = self.place
+        return topic
 
     def partition(self) -> int:
-        return self.place[1]
+        _, partition, _ = self.place
+        return partition
 
     def offset(self) -> int:
-        return self.place[2]
+        _, _, offset = self.place
+        return offset
 
     def key(self) -> bytes | None:
         return self.key_bytes

@@ -223,13 +223,16 @@ class LetterMessage:
         return 0 if step_input is None else step_input.era
 
     def topic(self) -> str:
-        return self.origin[0]
+        topic, _, _ = self.origin
+        return topic
 
     def partition(self) -> int:
-        return self.origin[1]
+        _, partition, _ = self.origin
+        return partition
 
     def offset(self) -> int:
-        return self.origin[2]
+        _, _, offset = self.origin
+        return offset
 
     def key(self) -> bytes | None:
         return self.letter.key

@@ -19,6 +19,7 @@ from hashlib import blake2b
 from typing import Any, Final
 
 from flowlog.streams.operators.event_sourcing.command_records import VERSION
+from flowlog.streams.operators.rows import ROW_KEY, ROW_TIMESTAMP
 from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.records import Headers
 
@@ -43,7 +44,11 @@ def defer(records: Container[str], message: Any) -> None:
 def skip_note(error: Exception, step: str, message: Any, row: Sequence[Any] | None) -> Headers:
     """The headers that note a skipped record. `row` stands in where there is no message."""
     if message is None:
-        digest, time_ms = (_digest(None, row[0], row[2], ()), row[2]) if row else ("", "")
+        digest, time_ms = (
+            (_digest(None, row[ROW_KEY], row[ROW_TIMESTAMP], ()), row[ROW_TIMESTAMP])
+            if row
+            else ("", "")
+        )
     else:
         digest = _digest_of(message)
         time_ms = message.timestamp()[1]

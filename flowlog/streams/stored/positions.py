@@ -72,9 +72,11 @@ class Backfill(msgspec.Struct, frozen=True, array_like=True):
 
     def includes(self, origin: tuple[str, int, int] | None) -> bool:
         """Whether a range of `TaskPosition.backfilled` has this topic, partition and offset."""
-        if origin is None or origin[:2] != (self.topic, self.partition):
+        if origin is None:
             return False
-        return self.offset <= origin[2] < self.end_offset
+        topic, partition, offset = origin
+        is_same_partition = (topic, partition) == (self.topic, self.partition)
+        return is_same_partition and self.offset <= offset < self.end_offset
 
 
 class RowCursor(msgspec.Struct, frozen=True, array_like=True):

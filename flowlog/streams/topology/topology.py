@@ -319,7 +319,9 @@ class _Index:
         self.readers: dict[str, SubTopology] = {}
         self.writers: dict[str, list[SubTopology]] = {}
         self.stores = [(sub, node) for sub in sub_topologies for node in sub.stores]
-        self.tables = {entry[1].name: entry for entry in reversed(self.stores) if entry[1].is_table}
+        self.tables = {
+            node.name: (sub, node) for sub, node in reversed(self.stores) if node.is_table
+        }
         self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
         self.gathered_tables = {node.held_table.name for _, node in self.stores if node.held_table}
         for sub in sub_topologies:
@@ -515,7 +517,7 @@ class Topology:
 
     def tables(self) -> Iterator[tuple[SubTopology, StoreNode]]:
         """The stores that can be queried."""
-        return (entry for entry in self.stores() if entry[1].is_table)
+        return ((sub, node) for sub, node in self.stores() if node.is_table)
 
     def store(self, name: str) -> tuple[SubTopology, StoreNode] | None:
         """The table of that name."""

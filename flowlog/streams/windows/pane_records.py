@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from flowlog.streams.state.entry import ChangelogRow, Entry, pack_value
+from flowlog.streams.state.entry import CHANGELOG_TIMESTAMP, ChangelogRow, Entry, pack_value
 
 from .keys import (
     NEW_ROWS,
@@ -75,7 +75,7 @@ class PaneRecords:
         """The windows that have changed. Call it between two commits."""
         merged = [row for window_key, row in self._windows.items() if window_key < self._cursor]
         changed = {
-            window_key: row[2]
+            window_key: row[CHANGELOG_TIMESTAMP]
             for window_key, row in self._windows.items()
             if window_key >= self._cursor
         }

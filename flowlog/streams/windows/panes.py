@@ -212,7 +212,8 @@ class MergedWindows:
             if first_ms != from_ms:
                 until = NEW_ROWS if first_ms is None else pack_start(first_ms)
                 if window_row := next(self._store.scan(pack_start(from_ms), until), None):
-                    starts = [start_of(window_row[0])]
+                    window_key, _ = window_row
+                    starts = [start_of(window_key)]
             if not starts:
                 if first_ms is None or pane_ms is None:
                     return

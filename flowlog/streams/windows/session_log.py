@@ -96,7 +96,7 @@ class SessionLog:
                 if (start := name[START_BYTES:SPAN_BYTES]) >= self._starts_before:
                     self._starts_before = pack_start(int.from_bytes(start) + 1)
         flushed.changelog[:] = filter(None, records)
-        flushed.changes += (change for change in ends.items() if change[1] != before.get(change[0]))
+        flushed.changes += ((key, end) for key, end in ends.items() if end != before.get(key))
 
     def _ends_of(self, names: list[bytes]) -> dict[bytes, bytes]:
         ends = self._store.get_many(names) if names and self.has_rows else ()

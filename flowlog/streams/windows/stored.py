@@ -69,20 +69,21 @@ def find_windows(
     begin = max(begin, pack_start(max(0, since_ms - window.size_ms + 1)))
     end = min(pack_start(min(max(0, until_ms), TIME_MAX_MS)), WINDOWS_END)
     while (first_row := next(iter(store.scan(begin, end)), None)) is not None:
-        start_ms, key = split_store_key(first_row[0])
+        first_key, _ = first_row
+        start_ms, key = split_store_key(first_key)
         if key < from_key:
-            yield first_row[0], None
+            yield first_key, None
             begin = store_key(from_key, start_ms)
             continue
         if to_key is not None and key >= to_key:
-            yield first_row[0], None
+            yield first_key, None
             begin = store_key(from_key, start_ms + 1)
             continue
         if to_key is not None:
             part_end = min(end, store_key(to_key, start_ms))
         else:  # without bounds the rest is one piece
             part_end = min(end, pack_start(start_ms + 1)) if from_key else end
-        for row_key, stored in store.scan(first_row[0], part_end):
+        for row_key, stored in store.scan(first_key, part_end):
             start_ms, key = split_store_key(row_key)
             end_ms = window.end_of(start_ms)
             is_wanted = since_ms < end_ms
@@ -138,7 +139,8 @@ def stored_starts(store: StoreReader) -> Iterator[int]:
     """The starts of the windows in a store, in order, without reading all their keys."""
     begin = pack_start(0)
     while (first_row := next(iter(store.scan(begin, WINDOWS_END)), None)) is not None:
-        start_ms, _ = split_store_key(first_row[0])
+        first_key, _ = first_row
+        start_ms, _ = split_store_key(first_key)
         yield start_ms
         begin = pack_start(start_ms + 1)
 

@@ -200,9 +200,13 @@ def _computed_once(range_of: Ranged) -> Ranged:
     def ranged(operands: Operands, span: Range) -> Range | None:
         nonlocal latest
         known = latest  # The tasks of other threads may have this function too.
-        if known is None or known[0] is not operands or known[1] is not span:
-            known = latest = operands, span, range_of(operands, span)
-        return known[2]
+        if known is not None:
+            known_operands, known_span, found = known
+            if known_operands is operands and known_span is span:
+                return found
+        found = range_of(operands, span)
+        latest = operands, span, found
+        return found
 
     return ranged
 

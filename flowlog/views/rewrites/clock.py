@@ -28,7 +28,7 @@ from flowlog.views.plan import (
     projected,
 )
 from flowlog.views.sources import has_exact_values
-from flowlog.views.terms import Namer, Output, Ref, by_ref, inlined, ref, refs
+from flowlog.views.terms import OUTPUT_COLUMN, Namer, Output, Ref, by_ref, inlined, ref, refs
 from flowlog.views.time_plan import Over
 
 from .pruning import SharedNeeds, prune, prune_stored
@@ -235,7 +235,8 @@ def _erased_by(keys: Sequence[Expr]) -> tuple[Expr, ...]:
 @prune.register
 def _(plan: Clocked, needed: Set[Ref], shared: SharedNeeds) -> Plan:
     plan = replace(
-        plan, outputs=tuple(output for output in plan.outputs if ref(output[0]) in needed)
+        plan,
+        outputs=tuple(output for output in plan.outputs if ref(output[OUTPUT_COLUMN]) in needed),
     )
     if not (plan.conditions or plan.outputs):
         return prune(plan.input, needed, shared)

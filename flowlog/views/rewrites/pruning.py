@@ -20,7 +20,7 @@ from flowlog.views.plan import (
     Unnested,
     projected,
 )
-from flowlog.views.terms import Output, Ref, ref, refs
+from flowlog.views.terms import OUTPUT_COLUMN, Output, Ref, ref, refs
 
 SharedNeeds = defaultdict[str, set[Ref]]
 """By the label of a shared query, the columns that any of its uses reads."""
@@ -110,4 +110,4 @@ def _(plan: Union, needed: Set[Ref], shared: SharedNeeds) -> Plan:
 
 
 def _needed(outputs: tuple[Output, ...], needed: Set[Ref]) -> tuple[Output, ...]:
-    return tuple(output for output in outputs if ref(output[0]) in needed)
+    return tuple(output for output in outputs if ref(output[OUTPUT_COLUMN]) in needed)

@@ -14,7 +14,7 @@ from flowlog.views.expressions.tree import Function
 from flowlog.views.hints import JOINS_IN_TIME
 from flowlog.views.over_plan import TableOver
 from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Scan, Top, filtered
-from flowlog.views.terms import Ref, ref, refs
+from flowlog.views.terms import OUTPUT_COLUMN, Ref, ref, refs
 from flowlog.views.time_plan import (
     AsOf,
     Frame,
@@ -173,7 +173,7 @@ def _(plan: Repeated, conditions: Sequence[Expr]) -> Plan:
 
 @prune.register
 def _(plan: Windows, needed: Set[Ref], shared: SharedNeeds) -> Plan:
-    aggregates = tuple(output for output in plan.aggregates if ref(output[0]) in needed)
+    aggregates = tuple(output for output in plan.aggregates if ref(output[OUTPUT_COLUMN]) in needed)
     plan = replace(plan, aggregates=aggregates, kept=frozenset(needed))
     return plan.with_inputs(prune(plan.input, refs(plan.expressions) | _times(plan), shared))
 

@@ -7,7 +7,17 @@ from fractions import Fraction
 
 from flowlog.views.expressions import Column, Constant, Expr, is_constant, value_of
 from flowlog.views.plan import Aggregate, Plan, Project
-from flowlog.views.terms import Output, Ref, by_ref, inlined, is_call, ref, refs
+from flowlog.views.terms import (
+    OUTPUT_COLUMN,
+    OUTPUT_EXPR,
+    Output,
+    Ref,
+    by_ref,
+    inlined,
+    is_call,
+    ref,
+    refs,
+)
 from flowlog.views.time_plan import Frame, Hops, Over, Repeated, Sessions, Timing, Windows
 from flowlog.views.time_terms import Bucket, Sum, Value, added, is_time, sum_of
 
@@ -44,7 +54,7 @@ def _as_hops(plan: Aggregate, timing: Timing) -> Windows | None:
                 for (column, _), rest in zip(groups, rests, strict=True)
                 if rest.keys() <= {None}
             }
-            keys = tuple(group for group in groups if group[0] not in edges)
+            keys = tuple(group for group in groups if group[OUTPUT_COLUMN] not in edges)
             if edges and _reads_only(rows, (*keys, *aggregates)):
                 time = next((ref(column) for column, ms in edges.items() if not ms), None)
                 parts = Hops(bucket, hops), timing, tuple(edges.items()), time
@@ -89,7 +99,7 @@ def _as_sessions(plan: Aggregate, timing: Timing, read: Set[Ref]) -> Windows | N
     aggregates = _inlined(plan.aggregates, values)
     [(number, count), *_] = _inlined(counted.outputs, values)
     time = lagged.order[0].expr
-    keys = tuple(group for group in groups if not _is_column(group[1], number))
+    keys = tuple(group for group in groups if not _is_column(group[OUTPUT_EXPR], number))
     numbers = {ref(column) for column, expr in groups if _is_column(expr, number)}
     partitions = lagged.partition, [inlined(expr, values) for expr in counted.partition]
     if (

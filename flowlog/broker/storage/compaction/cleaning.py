@@ -236,7 +236,11 @@ def _clean_group(
                     keep(batch, encoded)
         if left_out is not None:
             keep(left_out, cleaner.last_of_segment(left_out))
-        entries = [AbortedTransaction(*entry) for entry in job.aborted if entry[2] in markers]
+        entries = [
+            entry
+            for entry in map(AbortedTransaction._make, job.aborted)
+            if entry.last_offset in markers
+        ]
         aborted_count = cleaned.finish(entries)
     except BaseException:
         cleaned.abandon()

@@ -61,7 +61,7 @@ class Coordinator:
             try:
                 left_s = max(RETRY_S, end_s - time.monotonic())
                 response = self.call(request, (7, 7), check, timeout_s=left_s)
-                found = {entry[:2]: entry for entry in entries_in(response)}
+                found = {(entry.topic, entry.partition): entry for entry in entries_in(response)}
                 if missing := set(parts) - found.keys():
                     raise ClientError(f"the committed offsets lack {min(missing)}", code=TIMED_OUT)
                 return [found[part] for part in parts]

@@ -100,7 +100,7 @@ def findings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
     stale = still_stale(topology, inventory, now)
     named = {warning.subject for warning in warnings if warning.recomputes}
     yield from stale_findings(
-        inventory.app, (entry for entry in stale.items() if entry[0] not in named)
+        inventory.app, ((name, why) for name, why in stale.items() if name not in named)
     )
     yield from removed_events(inventory.definition, now)
     yield from moved_enums(inventory.enums, enums_of_app(topology))

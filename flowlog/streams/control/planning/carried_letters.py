@@ -222,9 +222,12 @@ class LetterCarrier:
 
     def _is_missed(self, letter: Letter) -> bool:
         origin = letter.origin
-        return origin is not None and any(
-            (missed.topic, missed.partition) == origin[:2]
-            and missed.start <= origin[2] < missed.end
+        if origin is None:
+            return False
+        topic, partition, offset = origin
+        return any(
+            (missed.topic, missed.partition) == (topic, partition)
+            and missed.start <= offset < missed.end
             for missed in self._missed
         )
 

@@ -24,13 +24,13 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from flowlog.streams.losses import note_loss
-from flowlog.streams.operators.rows import LEFT, OnFailure, OnRetraction, Row
+from flowlog.streams.operators.rows import LEFT, ROW_TIMESTAMP, OnFailure, OnRetraction, Row
 from flowlog.streams.state.entry import Flushed, leading_key
 from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store, prefix_end
 
 from .row_changes import NO_ROW, Copies, NetChanges, pack
-from .sorted_rows import HEAD_ENTRIES, Counted, SortedRows, list_of
+from .sorted_rows import HEAD_ENTRIES, NAMED_NAME, Counted, SortedRows, list_of
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -229,7 +229,7 @@ class ClockRows(SortedRows):
     def _latest_ms(self) -> int:
         """The latest `since_ms`."""
         first = self.first(_SINCE, 1)
-        return _LAST_MS - int.from_bytes(first[0][0][:_TIME_BYTES]) if first else 0
+        return _LAST_MS - int.from_bytes(first[0][NAMED_NAME][:_TIME_BYTES]) if first else 0
 
     def _due_names(self, now_ms: int, limit: int) -> list[bytes]:
         """The rows to visit: those computed for a later time, or else those whose time has come."""
@@ -264,7 +264,7 @@ class ClockRows(SortedRows):
         """The entry of a row as of now. One that fails is not shown, until the clock changes it."""
         rules = self._rules
         trusted_ms = self._read_clock(now_ms).trusted_ms
-        time_ms = cause[2]
+        time_ms = cause[ROW_TIMESTAMP]
         shown = due_ms = since_ms = None
         try:
             value = self._decode(encoded)

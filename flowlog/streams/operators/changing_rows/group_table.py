@@ -239,11 +239,12 @@ class GroupTable(KeyedStates):
         for (column, name), entry in zip(self._columns, column_entries, strict=True):
             if entry is None:
                 continue
+            entry_name, row = entry
             if column.split_at is not None:
-                if not SplitList(self._lists, group.key, name).add(entry[0], weight, time_ms):
+                if not SplitList(self._lists, group.key, name).add(entry_name, weight, time_ms):
                     report_unknown_row(self._fold.name)
                 continue
-            count = self._lists.add(list_of(group.key, name), entry[0], weight, time_ms, entry[1])
+            count = self._lists.add(list_of(group.key, name), entry_name, weight, time_ms, row)
             if count + weight < 0:
                 report_unknown_row(self._fold.name)
             elif column.value_of is None and 0 in (count, count + weight):

@@ -33,7 +33,7 @@ from flowlog.streams.state.store import Store
 
 from .row_changes import NO_ROW, Copies, NetChanges, pack, report_unknown_row
 from .row_join import PAGE_ROWS, WAITING
-from .sorted_rows import Counted, SortedRows, inverted, list_of
+from .sorted_rows import NAMED_NAME, Counted, SortedRows, inverted, list_of
 
 FORWARD: Final = 0
 BACKWARD: Final = 1
@@ -305,7 +305,7 @@ class OverRows(SortedRows):
         Returns their greatest count and time.
         """
         count = time_ms = 0
-        while (first := self.first(prefix, 1)) and (until is None or first[0][0] <= until):
+        while (first := self.first(prefix, 1)) and (until is None or first[0][NAMED_NAME] <= until):
             [(name, mark)] = first
             count = max(count, mark.count)
             time_ms = max(time_ms, mark.time_ms)

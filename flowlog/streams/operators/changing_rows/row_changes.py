@@ -36,6 +36,12 @@ RowChange = tuple[bytes | None, bytes | None, bytes, int]
 """The encoded row with the weight -count, the one with the weight +count, their identity, and the
 count. Either row may be None."""
 
+CHANGE_OLD: Final = 0
+CHANGE_NEW: Final = 1
+CHANGE_IDENTITY: Final = 2
+CHANGE_COUNT: Final = 3
+
+
 Changer = Callable[[Any, Any], Iterable[tuple[Any, RowChange]]]
 """From a record's key and value to the keys and changes that a step emits. It raises only for a new
 row, and only after it has yielded the retraction of the old one."""
@@ -130,6 +136,10 @@ def report_unknown_row(step: str) -> None:
 
 Copies = tuple[bytes | None, int]
 """An encoded row, and how often it is there."""
+
+COPIES_ROW: Final = 0
+COPIES_COUNT: Final = 1
+
 NO_ROW: Final[Copies] = None, 0
 
 
@@ -144,8 +154,8 @@ class NetChanges:
 
     def note(self, key: bytes, identity: bytes, old: Copies, new: Copies, time_ms: int) -> None:
         if (known := self._states.get(identity)) is not None:
-            old = known[1]
-            time_ms = max(time_ms, known[3])
+            _, old, _, known_ms = known
+            time_ms = max(time_ms, known_ms)
         self._states[identity] = key, old, new, time_ms
 
     def take(self) -> list[Update]:

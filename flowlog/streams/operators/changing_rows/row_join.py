@@ -38,8 +38,17 @@ from flowlog.streams.state.index_values import NONE, encode_value
 from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store, prefix_end
 
-from .row_changes import NO_KEY, NO_ROW, Copies, NetChanges, pack, report_unknown_row
-from .sorted_rows import SPARE_ENTRIES, Counted, Named, SortedRows, list_of, read_entry
+from .row_changes import (
+    COPIES_COUNT,
+    COPIES_ROW,
+    NO_KEY,
+    NO_ROW,
+    Copies,
+    NetChanges,
+    pack,
+    report_unknown_row,
+)
+from .sorted_rows import NAMED_NAME, SPARE_ENTRIES, Counted, Named, SortedRows, list_of, read_entry
 
 RowHow = Literal["inner", "left", "outer", "semi", "anti"]
 
@@ -232,10 +241,12 @@ class RowJoin(SortedRows):
         other = start + _SIDES[1 - side]
         before = self.get(own, work.identity)
         old: Copies = NO_ROW if before is None else (before.row, before.count)
-        if old[1] + work.weight < 0:
+        if old[COPIES_COUNT] + work.weight < 0:
             report_unknown_row(self._name)
-        count = max(old[1], work.first_retracted) + work.weight
-        new: Copies = (old[0] if work.row is None else work.row, count) if count > 0 else NO_ROW
+        count = max(old[COPIES_COUNT], work.first_retracted) + work.weight
+        new: Copies = (
+            (old[COPIES_ROW] if work.row is None else work.row, count) if count > 0 else NO_ROW
+        )
         if old == new:
             return 0, True
         read_count = 0
@@ -249,7 +260,7 @@ class RowJoin(SortedRows):
             if rows:
                 self._meet(work, old, new, other, rows, is_only=is_only)
                 if (read_count := len(rows)) == limit:
-                    work.next_name = rows[-1][0] + b"\0"
+                    work.next_name = rows[-1][NAMED_NAME] + b"\0"
                     return read_count, False
         note = None
         if self._alone[work.side]:
@@ -262,7 +273,7 @@ class RowJoin(SortedRows):
             old_result = self._if_alone(work.side, old, had_match)
             new_result = self._if_alone(work.side, new, has_match)
             self._note(work, work.identity, None, old_result, new_result, work.time_ms)
-        entry = Counted(new[1], new[0] or b"", note, work.time_ms)
+        entry = Counted(new[COPIES_COUNT], new[COPIES_ROW] or b"", note, work.time_ms)
         self.put(own, work.identity, entry, is_new=before is None)
         return read_count, True
 
@@ -273,7 +284,7 @@ class RowJoin(SortedRows):
         """
         if self._rules.condition is not None:
             return False
-        comes_or_goes = not (old[1] and new[1])
+        comes_or_goes = not (old[COPIES_COUNT] and new[COPIES_COUNT])
         return comes_or_goes and all(name == work.identity for name, _ in self.first(own, 2))
 
     def _meet(
@@ -314,7 +325,7 @@ class RowJoin(SortedRows):
                         pack((new_row, row) if is_left else (row, new_row)),
                         new_count * entry.count,
                     )
-                if not (rules.only_grows and new_result[1] < old_result[1]):
+                if not (rules.only_grows and new_result[COPIES_COUNT] < old_result[COPIES_COUNT]):
                     identity = pack((key, own, name) if is_left else (key, name, own))
                     self._results.note(key, identity, old_result, new_result, time_ms)
             if matched != matches and self._alone[1 - work.side]:
@@ -378,7 +389,7 @@ class RowJoin(SortedRows):
         time_ms: int,
     ) -> None:
         """Emit the change of the result that has these two identities."""
-        if old != new and not (self._rules.only_grows and new[1] < old[1]):
+        if old != new and not (self._rules.only_grows and new[COPIES_COUNT] < old[COPIES_COUNT]):
             self._results.note(work.key, _identity(work, own, other), old, new, time_ms)
 
 
@@ -423,7 +434,9 @@ class RangeJoin(RowJoin):
         end = prefix_end(high)
         assert end is not None, "a value begins with a letter"
         page = [
-            named for named in self.page(by_value, work.next_name or low, size) if named[0] < end
+            named
+            for named in self.page(by_value, work.next_name or low, size)
+            if named[NAMED_NAME] < end
         ]
         identities = (name[entry.note :] for name, entry in page)
         rows = [(identity, entry) for identity in identities if (entry := self.get(left, identity))]

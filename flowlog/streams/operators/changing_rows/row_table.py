@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from flowlog.streams.operators.operator import Table
-from flowlog.streams.operators.rows import LEFT, Row
+from flowlog.streams.operators.rows import LEFT, ROW_KEY, Row
 from flowlog.streams.operators.tables.keyed_table import READ_AHEAD_MIN
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -78,8 +78,8 @@ class RowTable(Table):
             after = [[name, copies, row] for name, (copies, row) in by_identity.items()]
             row = None
             if after:
-                row = after[-1][2]
-                after[-1][2] = None
+                last_name, last_copies, row = after[-1]
+                after[-1] = [last_name, last_copies, None]
             if row != shown:
                 self._latest[key + window] = row, max(time_ms, shown_ms)
             if after != before:
@@ -89,7 +89,7 @@ class RowTable(Table):
     def _read_ahead(self, rows: Iterable[Row]) -> None:
         """Read the keys of these rows from both stores at once, unless they are cached."""
         if isinstance(rows, list) and len(rows) >= READ_AHEAD_MIN and not self._window_bytes:
-            keys = {row[0] for row in rows if row[0] is not None}
+            keys = {row[ROW_KEY] for row in rows if row[ROW_KEY] is not None}
             self._identities.read_ahead(map(list_of, keys))
             self._stored.read_ahead(keys)
 

@@ -49,8 +49,12 @@ class Counted(msgspec.Struct, array_like=True, gc=False):
 
 Named = tuple[bytes, Counted]
 
+NAMED_NAME: Final = 0
+NAMED_COUNTED: Final = 1
+
+
 _INVERTED: Final = bytes(range(255, -1, -1))
-_name_of: Final = itemgetter(0)
+_name_of: Final = itemgetter(NAMED_NAME)
 _decode: Final = msgspec.msgpack.Decoder(Counted).decode
 
 

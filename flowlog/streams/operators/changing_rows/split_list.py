@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .sorted_rows import Counted, SortedRows, inverted, list_of
+from .sorted_rows import NAMED_COUNTED, Counted, SortedRows, inverted, list_of
 
 _LOWER: Final = b"<"
 _UPPER: Final = b">"
@@ -68,7 +68,7 @@ class SplitList:
 
     def _first(self, part: bytes) -> Counted | None:
         first = self._lists.first(self._parts[part], 1)
-        return first[0][1] if first else None
+        return first[0][NAMED_COUNTED] if first else None
 
     def _size(self, part: bytes) -> int:
         entry = self._lists.get(self._sizes, part)

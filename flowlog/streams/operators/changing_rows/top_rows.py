@@ -19,7 +19,7 @@ from flowlog.streams.state.index_values import descending, encode_value
 from flowlog.streams.state.store import Store
 
 from .row_changes import NO_ROW, Copies, NetChanges, pack, report_unknown_row
-from .sorted_rows import Counted, SortedRows, list_of
+from .sorted_rows import NAMED_NAME, Counted, SortedRows, list_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,11 +154,11 @@ class TopRows(SortedRows):
     def _add_if_first(self, prefix: bytes, name: bytes, entry: Counted) -> None:
         first = self.first(prefix, self._rules.size)
         is_full = len(first) == self._rules.size
-        if is_full and name > first[-1][0]:
+        if is_full and name > first[-1][NAMED_NAME]:
             return
         had_count = self.add(prefix, name, entry.count, entry.time_ms, entry.row, entry.note)
         if is_full and not had_count:
-            self.put(prefix, first[-1][0], Counted(0, time_ms=entry.time_ms), is_new=False)
+            self.put(prefix, first[-1][NAMED_NAME], Counted(0, time_ms=entry.time_ms), is_new=False)
 
     def _top(self, prefix: bytes) -> list[Counted]:
         return [entry for _, entry in self.first(prefix, self._rules.size)]

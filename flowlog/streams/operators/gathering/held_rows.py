@@ -30,7 +30,13 @@ from typing import Any, Final
 
 from flowlog.streams.operators.operator import Operator, Results
 from flowlog.streams.records import Tombstone
-from flowlog.streams.state.entry import Flushed, Update, pack_value, unpack_value
+from flowlog.streams.state.entry import (
+    CHANGELOG_TIMESTAMP,
+    Flushed,
+    Update,
+    pack_value,
+    unpack_value,
+)
 from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store, prefix_end
 
@@ -189,7 +195,7 @@ class HeldRows(Operator):
             key, stored = flushed.changes[-1]
             result = stored and self._result_of(stored)[1]
             row = Tombstone if result is None else self._decode(result)
-            self.closing_row = key, row, flushed.changelog[-1][2], result, result
+            self.closing_row = key, row, flushed.changelog[-1][CHANGELOG_TIMESTAMP], result, result
         self.hold = max(self.hold, Hold.MIXED_ANSWERS) if has_more else Hold.NONE
 
     def _update(

@@ -20,6 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from flowlog.streams.log_positions import LogPosition
+from flowlog.streams.operators.rows import ROW_STREAM_TIME
 from flowlog.streams.records import Headers
 
 PART_BYTES: Final = 200_000
@@ -112,7 +113,7 @@ _unpack_rows: Final = msgspec.msgpack.Decoder(list[ParcelRow]).decode
 
 def pack_rows(rows: Iterable[tuple[Any, ...]]) -> msgspec.Raw:
     """Encode output rows, which begin with key, value, time and headers."""
-    return msgspec.Raw(pack([row[:4] for row in rows]))
+    return msgspec.Raw(pack([row[:ROW_STREAM_TIME] for row in rows]))
 
 
 def unpack_rows(load: Load, part_offset: int) -> list[ParcelRow]:

@@ -42,7 +42,7 @@ from flowlog.streams.state.spilled_times import Timed
 from flowlog.streams.state.store import Store, prefix_end
 from flowlog.streams.state.time_queue import TimeQueue
 
-from .waiting_records import WaitingRecords
+from .waiting_records import WAITING_MESSAGE, WAITING_TIMESTAMP, WaitingRecords
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -59,8 +59,6 @@ _RECORD: Final = struct.Struct(">cqQ")
 _VERSIONS: Final = struct.Struct(">BI")
 _TIME: Final = struct.Struct(">q")
 _DELETED: Final = b"-"
-_time_of: Final = itemgetter(0)
-
 AS_OF_LAYOUT: Final = StoreLayout(
     RowKind(
         "version", lambda index: index[_VERSIONS.size : -_TIME.size], Expiry.NEVER, b"v", b"\xff"
@@ -70,6 +68,11 @@ AS_OF_LAYOUT: Final = StoreLayout(
 
 Version = tuple[int, bytes]
 """The time in ms from which the version is valid, and its stored form."""
+
+_VERSION_TIME: Final = 0
+_VERSION_STORED: Final = 1
+_time_of: Final = itemgetter(_VERSION_TIME)
+
 
 RowReader = Callable[[Callable[[int], bytes | None]], Any]
 """Returns the row to join, or None. It gets a function from a table's number to its stored row."""
@@ -163,10 +166,10 @@ class AsOfJoin(Operator):
         """Take a row that a fold has just computed. `is_sum`: it includes the fold's earlier records."""
         versions = self._versions_of(table, key, inf if is_sum else -1)
         timestamp_ms = max(0, timestamp_ms)
-        if is_sum and versions and timestamp_ms < versions[-1][0]:
+        if is_sum and versions and timestamp_ms < versions[-1][_VERSION_TIME]:
             note_loss("joined_rows")
             log.warning(_UNSORTED, self._name, extra=RARELY)
-            timestamp_ms = versions[-1][0]
+            timestamp_ms = versions[-1][_VERSION_TIME]
         self._add_version(table, key, timestamp_ms, value)
         self._drop_versions(key, before_ms=self._now_ms - self._history_ms)
 
@@ -174,7 +177,7 @@ class AsOfJoin(Operator):
         """Whether the key has a version of exactly this time, and its row; None for a delete."""
         versions = self._versions_of(table, key, timestamp_ms)
         index = bisect_right(versions, timestamp_ms, key=_time_of)
-        return bool(index) and versions[index - 1][0] == timestamp_ms, self._row_at(
+        return bool(index) and versions[index - 1][_VERSION_TIME] == timestamp_ms, self._row_at(
             key, timestamp_ms, table
         )
 
@@ -184,7 +187,11 @@ class AsOfJoin(Operator):
         until_ms = input_ms - self._grace_ms if self._grace_ms else inf
         queue = self._waiting
         heap = self._waiting.heap
-        while queue.has_due(until_ms) if queue.spilled.first else heap and heap[0][0] <= until_ms:
+        while (
+            queue.has_due(until_ms)
+            if queue.spilled.first
+            else heap and heap[0][WAITING_TIMESTAMP] <= until_ms
+        ):
             timestamp_ms, sequence, key, encoded, message = heappop(heap)
             self._writes.delete(_RECORD.pack(b"r", timestamp_ms, sequence) + key, timestamp_ms)
             row = key, self._left.decode(encoded), timestamp_ms, message, stream_time_ms
@@ -217,7 +224,10 @@ class AsOfJoin(Operator):
             # `ctx.id` counts a message's results within a commit, so the rest would repeat its ids.
             heap = self._waiting.heap
             heap[:] = [
-                (*waiting[:4], None) if id(waiting[4]) in released else waiting for waiting in heap
+                (*waiting[:WAITING_MESSAGE], None)
+                if id(waiting[WAITING_MESSAGE]) in released
+                else waiting
+                for waiting in heap
             ]
         return self._writes.flush()
 
@@ -253,7 +263,11 @@ class AsOfJoin(Operator):
     def _row_at(self, key: bytes, timestamp_ms: int, table: int) -> bytes | None:
         versions = self._versions_of(table, key, timestamp_ms)
         index = bisect_right(versions, timestamp_ms, key=_time_of)
-        return versions[index - 1][1][1:] if index and versions[index - 1][1] != _DELETED else None
+        return (
+            versions[index - 1][_VERSION_STORED][1:]
+            if index and versions[index - 1][_VERSION_STORED] != _DELETED
+            else None
+        )
 
     def _emit(
         self, row: Row, stored: Callable[[int], bytes | None] | None, results: list[Joined]
@@ -276,8 +290,8 @@ class AsOfJoin(Operator):
         versions = self._versions_of(table, key, timestamp_ms if late_ms > 0 else -1)
         stored = _DELETED if value is None else b"+" + value
         index = bisect_right(versions, timestamp_ms, key=_time_of)
-        is_new = not index or versions[index - 1][0] != timestamp_ms
-        if late_ms > 0 and stored != (versions[index - 1][1] if index else _DELETED):
+        is_new = not index or versions[index - 1][_VERSION_TIME] != timestamp_ms
+        if late_ms > 0 and stored != (versions[index - 1][_VERSION_STORED] if index else _DELETED):
             note_loss("joined_rows")
             log.warning(MISSED_VERSION, self._name, key, late_ms, _MORE_GRACE, extra=RARELY)
         versions[index if is_new else index - 1 : index] = [(timestamp_ms, stored)]
@@ -327,7 +341,7 @@ class AsOfJoin(Operator):
                 return
             index = bisect_right(versions, timestamp_ms, key=_time_of)
             if (
-                not index or versions[index - 1][0] != timestamp_ms
+                not index or versions[index - 1][_VERSION_TIME] != timestamp_ms
             ):  # Otherwise the cached one is newer.
                 versions.insert(index, (timestamp_ms, unpack_value(stored)[1]))
                 self._cached_count += 1

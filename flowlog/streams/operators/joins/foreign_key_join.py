@@ -24,7 +24,7 @@ from itertools import islice
 from typing import Any, Final, Literal
 
 from flowlog.streams.operators.operator import Operator, Table
-from flowlog.streams.operators.rows import LEFT, Lookup, OnFailure, Row
+from flowlog.streams.operators.rows import LEFT, ROW_KEY, ROW_VALUE, Lookup, OnFailure, Row
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import (
@@ -45,6 +45,9 @@ Version = tuple[int, int]
 Subscription = tuple[bytes, bytes | None, Version, bool]
 """Left key, its encoded value (None: deleted), version, and whether the left row has moved on to
 another foreign key: it is then forgotten here, and only the new one answers."""
+
+SUBSCRIPTION_LEFT_KEY: Final = 0
+
 
 Answer = tuple[bytes | None, Version]
 """The encoded result (None: there is none) and the version of the left row it is for."""
@@ -183,12 +186,13 @@ class Subscriptions(Operator):
     def process(self, rows: Iterable[Any], side: int = LEFT) -> None:
         """Take `Subscription`s by foreign key (left), or the keys whose rows changed (right)."""
         if side != LEFT:
-            self._changed.update(dict.fromkeys(row[0] for row in rows))
+            self._changed.update(dict.fromkeys(row[ROW_KEY] for row in rows))
             return
         for row in rows:
-            if row[0] and row[0].startswith(NO_FOREIGN_KEY):
-                row = (None, *row[1:])
-            self._rows.setdefault(row[0], {})[row[1][0]] = row
+            if row[ROW_KEY] and row[ROW_KEY].startswith(NO_FOREIGN_KEY):
+                row = (None, *row[ROW_VALUE:])
+            left_key = row[ROW_VALUE][SUBSCRIPTION_LEFT_KEY]
+            self._rows.setdefault(row[ROW_KEY], {})[left_key] = row
 
     def dirty_count(self) -> int:
         """How many changes the next commit answers, each to one or more left rows."""

@@ -18,7 +18,16 @@ import msgspec
 Buffered = tuple[int, int, bytes, bytes]
 """Timestamp in ms, sequence, key, encoded value. Sorts by time; no two have the same sequence."""
 
-TIME, SEQUENCE, KEY, VALUE = map(itemgetter, range(4))
+BUFFERED_TIMESTAMP: Final = 0
+BUFFERED_SEQUENCE: Final = 1
+BUFFERED_KEY: Final = 2
+BUFFERED_VALUE: Final = 3
+
+
+TIME: Final = itemgetter(BUFFERED_TIMESTAMP)
+SEQUENCE: Final = itemgetter(BUFFERED_SEQUENCE)
+KEY: Final = itemgetter(BUFFERED_KEY)
+VALUE: Final = itemgetter(BUFFERED_VALUE)
 
 encode_pack: Final = msgspec.msgpack.Encoder().encode
 decode_pack: Final = msgspec.msgpack.Decoder(list[Buffered]).decode
@@ -84,11 +93,11 @@ class HotRows:
 
     @property
     def newest_ms(self) -> int:
-        return self.new[-1][0]
+        return self.new[-1][BUFFERED_TIMESTAMP]
 
     def add(self, row: Buffered) -> None:
         self.new.append(row)
-        insort(self.by_key.setdefault(row[2], []), row)
+        insort(self.by_key.setdefault(row[BUFFERED_KEY], []), row)
 
     def between(self, key: bytes, from_ms: int, to_ms: int) -> list[Buffered]:
         rows = self.by_key.get(key, [])
@@ -97,22 +106,22 @@ class HotRows:
     def has(self, timestamp_ms: int, sequence: int, key: bytes) -> bool:
         rows = self.by_key.get(key, [])
         index = bisect_left(rows, (timestamp_ms, sequence))
-        return index < len(rows) and rows[index][1] == sequence
+        return index < len(rows) and rows[index][BUFFERED_SEQUENCE] == sequence
 
     def has_any(self, key: bytes, from_ms: int, to_ms: int) -> bool:
         rows = self.by_key.get(key, [])
         index = bisect_left(rows, (from_ms,))
-        return index < len(rows) and rows[index][0] <= to_ms
+        return index < len(rows) and rows[index][BUFFERED_TIMESTAMP] <= to_ms
 
     def take(self, timestamp_ms: int, sequence: int, key: bytes) -> bytes | None:
         """Remove a row from `by_key`, and return its value; None if the row is not there."""
         rows = self.by_key.get(key, [])
         index = bisect_left(rows, (timestamp_ms, sequence))
-        if index == len(rows) or rows[index][1] != sequence:
+        if index == len(rows) or rows[index][BUFFERED_SEQUENCE] != sequence:
             return None
         if len(rows) == 1:
             del self.by_key[key]
-        return rows.pop(index)[3]
+        return rows.pop(index)[BUFFERED_VALUE]
 
     def take_new(self) -> list[Buffered]:
         batch = self.new.copy()
@@ -120,7 +129,7 @@ class HotRows:
         return batch
 
     def last_of(self, batch: list[Buffered]) -> tuple[int, int]:
-        return batch[-1][1], max(map(TIME, batch))
+        return batch[-1][BUFFERED_SEQUENCE], max(map(TIME, batch))
 
     def size_bytes(self, batch: list[Buffered]) -> int:
         return sum(map(len, map(KEY, batch))) + sum(map(len, map(VALUE, batch)))
@@ -135,7 +144,7 @@ class HotRows:
         by_key = self.by_key
         if not (gone := list(chain.from_iterable(batches))):
             return
-        last_sequence = gone[-1][1]
+        last_sequence = gone[-1][BUFFERED_SEQUENCE]
         after = (max(map(TIME, gone)) + 1,)
         for key, own_count in Counter(map(KEY, gone)).items():
             if len(rows := by_key[key]) == own_count:
@@ -143,4 +152,4 @@ class HotRows:
             elif (end := bisect_left(rows, after)) == own_count:
                 del rows[:end]
             else:
-                rows[:end] = [row for row in rows[:end] if row[1] > last_sequence]
+                rows[:end] = [row for row in rows[:end] if row[BUFFERED_SEQUENCE] > last_sequence]

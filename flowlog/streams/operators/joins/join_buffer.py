@@ -42,7 +42,19 @@ from flowlog.streams.state.entry import Flushed, leading_key, pack_value, unpack
 from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store
 
-from .hot_rows import KEY, SEQUENCE, Buffered, Hot, HotRows, decode_pack, encode_pack
+from .hot_rows import (
+    BUFFERED_KEY,
+    BUFFERED_SEQUENCE,
+    BUFFERED_TIMESTAMP,
+    BUFFERED_VALUE,
+    KEY,
+    SEQUENCE,
+    Buffered,
+    Hot,
+    HotRows,
+    decode_pack,
+    encode_pack,
+)
 
 BATCH_ROWS: Final = 256
 PACK_BYTES: Final = 32 << 10
@@ -68,7 +80,7 @@ class _Packs:
         return set(map(KEY, decode_pack(value)))
 
     def only(self, value: bytes, is_kept: Callable[[bytes], bool]) -> bytes | None:
-        rows = [row for row in decode_pack(value) if is_kept(row[2])]
+        rows = [row for row in decode_pack(value) if is_kept(row[BUFFERED_KEY])]
         return encode_pack(rows) if rows else None
 
 
@@ -163,7 +175,10 @@ class JoinBuffer:
             last = self._row_key(key, until_ms - 1, 2**63)
             for row_key, stored in self._store.scan(begin, last):
                 row = _single_row(row_key, stored)
-                if row[1] not in self._taken and row[1] not in self._taken_before_flush:
+                if (
+                    row[BUFFERED_SEQUENCE] not in self._taken
+                    and row[BUFFERED_SEQUENCE] not in self._taken_before_flush
+                ):
                     yield row
 
     def rows(self) -> Iterator[Buffered]:
@@ -171,7 +186,9 @@ class JoinBuffer:
         for batch in self._batches:
             yield from self.hot.read(batch.rows)
         if self.cold_until_ms > -inf:
-            yield from (row for _, row in self._single_rows() if not self.hot.has(*row[:3]))
+            yield from (
+                row for _, row in self._single_rows() if not self.hot.has(*row[:BUFFERED_VALUE])
+            )
 
     def _single_rows(self) -> Iterator[tuple[bytes, Buffered]]:
         for row_key, stored in self._store.scan(b"", _PACKS):
@@ -190,7 +207,7 @@ class JoinBuffer:
             stored = self._store.get(self._delete_single(timestamp_ms, sequence, key))
             assert stored is not None, f"row {sequence} at {timestamp_ms} is not in the buffer"
             return unpack_value(stored)[1]
-        if hot.new and sequence >= hot.new[0][1]:
+        if hot.new and sequence >= hot.new[0][BUFFERED_SEQUENCE]:
             del hot.new[bisect_left(hot.new, sequence, key=SEQUENCE)]
             return value
         batch = self._batches[bisect_left(self._batches, sequence, key=attrgetter("last_sequence"))]
@@ -384,14 +401,15 @@ class JoinBuffer:
         if not self._cold_keys:
             self._cold_keys = bytearray(1024 + _FILTER_BYTES_PER_ROW * kept_rows)
             self._next_sweep_ms = inf
-        place = hash(row[2]) % len(self._cold_keys)
+        timestamp_ms, _, key, _ = row
+        place = hash(key) % len(self._cold_keys)
         self._cold_keys[place] = 1
         if self._sweep is not None:
             self._sweep.keys[place] = self._sweep.has_rows = True
-        if row[0] > self.cold_until_ms:
-            self.cold_until_ms = row[0]
+        if timestamp_ms > self.cold_until_ms:
+            self.cold_until_ms = timestamp_ms
         if self._next_sweep_ms == inf:
-            self._next_sweep_ms = row[0] + 1
+            self._next_sweep_ms = timestamp_ms + 1
 
     def _sweep_on(self, limit: int) -> None:
         if self._sweep is None:
@@ -437,20 +455,24 @@ class JoinBuffer:
         packed_count = len(hot)
         last_sequence = max(slots, default=0)
         for row_key, row in self._single_rows():
-            if row[1] in slots:
-                self._deletes[row_key] = row[0]  # Without a transaction, a commit was cut short.
+            if row[BUFFERED_SEQUENCE] in slots:
+                self._deletes[row_key] = row[
+                    BUFFERED_TIMESTAMP
+                ]  # Without a transaction, a commit was cut short.
                 continue
             hot.append(row)
             while len(hot) > packed_count and (self._cold_keys or len(hot) > kept_rows):
                 self._note_cold(hot.pop(), kept_rows)
-            last_sequence = max(last_sequence, row[1])
+            last_sequence = max(last_sequence, row[BUFFERED_SEQUENCE])
         self._next_sweep_ms = -inf
         self._restore_batches(hot, slots)
         return last_sequence
 
     def _restore_batches(self, rows: list[Buffered], slots: dict[int, int]) -> None:
         """Group restored rows into batches. `slots` has the slot of each packed row's sequence."""
-        for slot, slot_rows in groupby(sorted(rows, key=SEQUENCE), lambda row: slots.get(row[1])):
+        for slot, slot_rows in groupby(
+            sorted(rows, key=SEQUENCE), lambda row: slots.get(row[BUFFERED_SEQUENCE])
+        ):
             for row in slot_rows:
                 self.hot.add(row)
             first = len(self._batches)

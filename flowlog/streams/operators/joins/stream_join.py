@@ -28,14 +28,14 @@ from typing import Any, Final, NamedTuple
 from flowlog.records.native import codec
 from flowlog.streams.operators.fold import inlined
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.rows import LEFT, RIGHT, How, Joined, OnFailure, Row
+from flowlog.streams.operators.rows import LEFT, RIGHT, ROW_VALUE, How, Joined, OnFailure, Row
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import StandIn
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed
 from flowlog.streams.state.store import Change, Store
 
-from .hot_rows import TIME, Buffered, HotRows
+from .hot_rows import BUFFERED_TIMESTAMP, TIME, Buffered, HotRows
 from .join_buffer import JoinBuffer
 from .unmatched_rows import Unmatched, UnmatchedRows
 
@@ -198,7 +198,7 @@ class StreamJoin(Operator):
             to_ms = timestamp_ms + after_ms
             if from_ms <= cold_until_ms:
                 partners = others.between(key, from_ms, to_ms)
-            elif (partners := rows_of(key, ())) and partners[0][0] < from_ms:
+            elif (partners := rows_of(key, ())) and partners[0][BUFFERED_TIMESTAMP] < from_ms:
                 first = bisect_left(partners, (from_ms,))
                 partners = partners[first : bisect_left(partners, (to_ms + 1,), first)]
             result_count = len(results)
@@ -238,7 +238,7 @@ class StreamJoin(Operator):
             add_new(buffered)
             if (key_rows := own_rows.get(key)) is None:
                 own_rows[key] = [buffered]
-            elif key_rows[-1][0] > timestamp_ms:
+            elif key_rows[-1][BUFFERED_TIMESTAMP] > timestamp_ms:
                 insort(key_rows, buffered, key=TIME)
             else:
                 key_rows.append(buffered)
@@ -370,7 +370,7 @@ class StreamJoin(Operator):
 
     def _process_null(self, side: int, row: Row, results: list[Joined]) -> None:
         """Treat a row without a key as unmatched at once, and drop a row without a value."""
-        if row[1] is not None and self._may_be_alone[side]:
+        if row[ROW_VALUE] is not None and self._may_be_alone[side]:
             self._emit_unmatched(side, row, results)
         else:
             self.dropped_count += 1

@@ -17,7 +17,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.rows import Lookup, Row
+from flowlog.streams.operators.rows import ROW_KEY, ROW_TIMESTAMP, Lookup, Row
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import (
     Flushed,
@@ -63,14 +63,14 @@ class TableHistory(Operator):
 
     def _keeping(self, rows: Iterable[Row]) -> Iterator[Row]:
         for row in rows:
-            if row[0] is not None:
-                self.keep(row[0], row[2])
+            if row[ROW_KEY] is not None:
+                self.keep(row[ROW_KEY], row[ROW_TIMESTAMP])
             yield row
 
     def keep(self, key: bytes, timestamp_ms: int) -> None:
         """Save the key's row before a record with this timestamp changes it."""
         rows = self._rows.get(key)
-        if timestamp_ms <= (rows[-1][0] if rows else 0):
+        if timestamp_ms <= (_replaced_ms(rows[-1]) if rows else 0):
             return
         try:
             value = self._current(key)[0]
@@ -85,7 +85,7 @@ class TableHistory(Operator):
         if key is None:
             return None
         rows = self._rows.get(key)
-        if not rows or rows[-1][0] <= timestamp_ms:
+        if not rows or _replaced_ms(rows[-1]) <= timestamp_ms:
             return self._current(key)[0]
         _, row = rows[bisect_right(rows, timestamp_ms, key=_replaced_ms)]
         return None if row == _NO_ROW else self._serde.decode(row[1:])

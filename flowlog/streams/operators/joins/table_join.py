@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from flowlog.streams.operators.operator import Table
-from flowlog.streams.operators.rows import LEFT, RIGHT, How, Lookup, OnFailure
+from flowlog.streams.operators.rows import LEFT, RIGHT, ROW_KEY, How, Lookup, OnFailure
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import (
@@ -69,7 +69,7 @@ class TableJoin(Table):
         """Note which keys changed, in either table: the first field of each row."""
         changed = self._changed
         for row in rows:
-            changed[row[0]] = None
+            changed[row[ROW_KEY]] = None
 
     def value_of(self, key: bytes) -> tuple[Any, int]:
         """The result for a key as both tables are now, and its timestamp; see `Lookup`."""

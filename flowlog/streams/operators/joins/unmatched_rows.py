@@ -15,6 +15,10 @@ _SEQUENCE_BYTES: Final = 8
 Unmatched = tuple[int, int, bytes]
 """Timestamp in ms, sequence and key."""
 
+_UNMATCHED_TIMESTAMP: Final = 0
+_UNMATCHED_SEQUENCE: Final = 1
+_UNMATCHED_KEY: Final = 2
+
 
 class UnmatchedRows(TimeQueue[Unmatched]):
     """A queue of the rows that wait for a partner, by time.
@@ -34,14 +38,18 @@ class UnmatchedRows(TimeQueue[Unmatched]):
             return False
         self.spilled.remove(entry)
         heappush(self.heap, row)
-        self.sequences.add(row[1])
+        self.sequences.add(row[_UNMATCHED_SEQUENCE])
         return True
 
     def first_due(self, until_ms: int) -> Unmatched | None:
         """The first row without a partner, unless it is later than this time."""
         heap = self.heap
-        while self.has_due(until_ms) if self.spilled.first else heap and heap[0][0] <= until_ms:
-            if heap[0][1] in self.sequences:
+        while (
+            self.has_due(until_ms)
+            if self.spilled.first
+            else heap and heap[0][_UNMATCHED_TIMESTAMP] <= until_ms
+        ):
+            if heap[0][_UNMATCHED_SEQUENCE] in self.sequences:
                 return heap[0]
             heappop(heap)
         return None
@@ -61,14 +69,15 @@ class UnmatchedRows(TimeQueue[Unmatched]):
 
     def _drop_matched(self) -> None:
         if len(self.heap) > len(sequences := self.sequences):
-            self.heap[:] = [row for row in self.heap if row[1] in sequences]
+            self.heap[:] = [row for row in self.heap if row[_UNMATCHED_SEQUENCE] in sequences]
             heapify(self.heap)
 
     def _entry_of(self, item: Unmatched) -> Timed:
-        return item[0], item[1].to_bytes(_SEQUENCE_BYTES) + item[2]
+        timestamp_ms, sequence, key = item
+        return timestamp_ms, sequence.to_bytes(_SEQUENCE_BYTES) + key
 
     def _spill(self, items: list[Unmatched]) -> Iterator[tuple[Timed, bytes]]:
-        self.sequences.difference_update(row[1] for row in items)
+        self.sequences.difference_update(sequence for _, sequence, _ in items)
         return super()._spill(items)
 
     def _load(self, entry: Timed, value: bytes) -> Unmatched:

@@ -22,6 +22,12 @@ _SEQUENCE_BYTES: Final = 8
 Waiting = tuple[int, int, bytes, bytes, Any]
 """Timestamp in ms, sequence, key, encoded value, and the message (None after a restart)."""
 
+WAITING_TIMESTAMP: Final = 0
+WAITING_SEQUENCE: Final = 1
+WAITING_KEY: Final = 2
+WAITING_VALUE: Final = 3
+WAITING_MESSAGE: Final = 4
+
 
 class _Message(ParkedMessage, array_like=True):
     """A copy of the Kafka message that a waiting record came from, as read back from disk.
@@ -45,7 +51,8 @@ class WaitingRecords(TimeQueue[Waiting]):
         self._may_split_causes = may_split_causes
 
     def _entry_of(self, item: Waiting) -> Timed:
-        return item[0], item[1].to_bytes(_SEQUENCE_BYTES) + item[2]
+        timestamp_ms, sequence, key, _, _ = item
+        return timestamp_ms, sequence.to_bytes(_SEQUENCE_BYTES) + key
 
     def _spill(self, items: list[Waiting]) -> Iterator[tuple[Timed, bytes]]:
         shared = set() if self._may_split_causes() else _shared_causes([*self.heap, *items])
@@ -76,7 +83,7 @@ def _shared_causes(records: list[Waiting]) -> set[int]:
     return {
         id(cause)
         for record in records
-        if (cause := record[4]) is not None
+        if (cause := record[WAITING_MESSAGE]) is not None
         and (other := first.setdefault(id(cause), record)) is not record
-        and (other[0] != record[0] or type(cause) is TimerCause)
+        and (other[0] != record[WAITING_TIMESTAMP] or type(cause) is TimerCause)
     }

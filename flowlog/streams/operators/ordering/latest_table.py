@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from flowlog.streams.operators.rows import LEFT, Row
+from flowlog.streams.operators.rows import LEFT, ROW_VALUE, Row
 from flowlog.streams.operators.tables.keyed_table import KeyedTable
 from flowlog.streams.operators.tables.source_table import SourceTable
 from flowlog.streams.records import UNSET
@@ -58,7 +58,7 @@ class LatestTable(KeyedTable):
 
     def _wins(self, row: Row, held: Any) -> bool:
         try:
-            return self.rank is None or self.rank(row[1]) > self.rank(held)
+            return self.rank is None or self.rank(row[ROW_VALUE]) > self.rank(held)
         except Exception as error:
             self._on_failure(error, row)
             return False

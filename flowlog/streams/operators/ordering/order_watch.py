@@ -11,6 +11,8 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Any, Final
 
+from flowlog.streams.operators.rows import ROW_KEY, ROW_MESSAGE, ROW_TIMESTAMP, ROW_VALUE
+
 log: Final = logging.getLogger("flowlog.streams.order")
 
 KEYS_MAX: Final = 500
@@ -38,17 +40,17 @@ class OrderWatch:
         latest = self._latest_ms
         count = min(count, count // self._share + SAMPLED_SHARE)
         for row in islice(rows, count):
-            key = row[0]
-            timestamp_ms = row[2]
+            key = row[ROW_KEY]
+            timestamp_ms = row[ROW_TIMESTAMP]
             before_ms = latest.get(key)
-            if row[1] is None or key is None:  # A delete may have stream time as its time.
+            if row[ROW_VALUE] is None or key is None:  # A delete may have stream time as its time.
                 continue
             if before_ms is None:
                 if len(latest) < KEYS_MAX:
                     latest[key] = timestamp_ms
             elif timestamp_ms >= before_ms:
                 latest[key] = timestamp_ms
-            elif not hasattr(row[3], "letter"):  # A replay is known to be old.
+            elif not hasattr(row[ROW_MESSAGE], "letter"):  # A replay is known to be old.
                 self._report(before_ms - timestamp_ms)
                 return
         self._left -= count

@@ -27,7 +27,16 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.rows import LEFT, OnFailure, Record
+from flowlog.streams.operators.rows import (
+    LEFT,
+    ROW_HEADERS,
+    ROW_KEY,
+    ROW_STREAM_TIME,
+    ROW_TIMESTAMP,
+    ROW_VALUE,
+    OnFailure,
+    Record,
+)
 from flowlog.streams.operators.steps.parked_records import ParkedMessage
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.records import Tombstone
@@ -48,11 +57,15 @@ _PACKS: Final = b"\xff"
 _HEAD: Final = struct.Struct(">QI")
 _SEQUENCE_BYTES: Final = 8
 _key_of: Final = itemgetter(0)
-_time_of: Final = itemgetter(2)
-_key_and_time: Final = itemgetter(0, 2)
+_time_of: Final = itemgetter(ROW_TIMESTAMP)
+_key_and_time: Final = itemgetter(ROW_KEY, ROW_TIMESTAMP)
 
 _Stored = tuple[bytes, bytes]
 """A row's key, and its record without the timestamp."""
+
+_STORED_KEY: Final = 0
+_STORED_RECORD: Final = 1
+
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_pack: Final = msgspec.msgpack.Decoder(list[_Stored]).decode
 
@@ -71,7 +84,7 @@ class _Packs:
         return {_key_in(row_key) for row_key, _ in _decode_pack(value)}
 
     def only(self, value: bytes, is_kept: Callable[[bytes], bool]) -> bytes | None:
-        rows = [row for row in _decode_pack(value) if is_kept(_key_in(row[0]))]
+        rows = [row for row in _decode_pack(value) if is_kept(_key_in(row[_STORED_KEY]))]
         return _encode(rows) if rows else None
 
 
@@ -147,7 +160,7 @@ class Sorter(Operator):
             else:
                 self._first_pack = self._first_pack or row_key
                 self._packed_bytes += len(stored) - TIMESTAMP_BYTES
-                keys += (row[0] for row in _decode_pack(stored[TIMESTAMP_BYTES:]))
+                keys += (key for key, _ in _decode_pack(stored[TIMESTAMP_BYTES:]))
             self._last_ms = max(self._last_ms, _time_in(keys[-1]))
             self._sequence = max(self._sequence, *map(_sequence_in, keys))
 
@@ -156,10 +169,12 @@ class Sorter(Operator):
         open_ms = self._open_ms
         grace_ms = self._grace_ms
         for row in rows:
-            if row[0] is None:
+            if row[ROW_KEY] is None:
                 self.dropped_count += 1
-            elif row[2] < open_ms or row[2] + grace_ms < row[4]:
-                self.late.append(row[:5])
+            elif (
+                row[ROW_TIMESTAMP] < open_ms or row[ROW_TIMESTAMP] + grace_ms < row[ROW_STREAM_TIME]
+            ):
+                self.late.append(row[:ROW_HEADERS])
             else:
                 keep(row)
 
@@ -196,7 +211,9 @@ class Sorter(Operator):
         if self._rank is not None and _has_ties(records):
             records = self._ranked(records, self._rank)
         return [
-            record if record[1] is not None else (record[0], Tombstone, *record[2:])
+            record
+            if record[ROW_VALUE] is not None
+            else (record[ROW_KEY], Tombstone, *record[ROW_TIMESTAMP:])
             for record in records
         ]
 
@@ -232,7 +249,7 @@ class Sorter(Operator):
             rows.append((_group_of(record) + self._sequence.to_bytes(_SEQUENCE_BYTES), held))
         rows.sort(key=_key_of)
         if rows:
-            self._last_ms = max(self._last_ms, _time_in(rows[-1][0]))
+            self._last_ms = max(self._last_ms, _time_in(rows[-1][_STORED_KEY]))
         singles, packs = self._packed(rows)
         singles += self._opened
         self._first = _least(self._first, singles)
@@ -265,7 +282,7 @@ class Sorter(Operator):
             )
             if may_pack and len(value := _encode(pack_rows)) <= PACK_BYTES_MAX:
                 self._packed_bytes += len(value)
-                row_key = pack_rows[0][0]
+                row_key = pack_rows[0][_STORED_KEY]
                 packs.append(
                     (_PACKS + row_key[:TIMESTAMP_BYTES] + row_key[-_SEQUENCE_BYTES:], value)
                 )
@@ -300,7 +317,7 @@ class Sorter(Operator):
 
     def _next_group(self) -> bytes:
         """A lower bound for the `_group_of` all stored records that are still to be emitted."""
-        firsts = self._first, self._opened[0][0] if self._opened else None
+        firsts = self._first, self._opened[0][_STORED_KEY] if self._opened else None
         groups = [row_key[:-_SEQUENCE_BYTES] for row_key in firsts if row_key is not None]
         if self._first_pack is not None:
             groups.append(self._first_pack[len(_PACKS) : -_SEQUENCE_BYTES])
@@ -366,7 +383,8 @@ class Sorter(Operator):
         self._first = None
         for row_key, value in stored:
             if row_key >= end or (
-                len(rows) >= limit and row_key[:-_SEQUENCE_BYTES] != rows[-1][0][:-_SEQUENCE_BYTES]
+                len(rows) >= limit
+                and row_key[:-_SEQUENCE_BYTES] != rows[-1][_STORED_KEY][:-_SEQUENCE_BYTES]
             ):
                 self._first = row_key
                 break
@@ -377,7 +395,9 @@ class Sorter(Operator):
     def _rows_from(self, first: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         rows = self._store.scan(first, end)
         unwritten = sorted(
-            row for row in self._unwritten if row[0] >= first and (end is None or row[0] < end)
+            (key, value)
+            for key, value in self._unwritten
+            if key >= first and (end is None or key < end)
         )
         return iter(merge(rows, unwritten)) if unwritten else rows
 
@@ -395,7 +415,7 @@ class Sorter(Operator):
         pairs = []
         for record in peers:
             try:
-                pairs.append((rank(record[1]), record))
+                pairs.append((rank(record[ROW_VALUE]), record))
             except Exception as error:
                 self._on_failure(error, record)
         try:
@@ -423,8 +443,8 @@ def rank_by(serde: Serde[Any], first: Callable[[Any], Any] | None) -> Rank:
 
 def _group_of(record: Record) -> bytes:
     """What the rows of a key's records of one time begin with."""
-    key = record[0] or b""
-    return _HEAD.pack(record[2], len(key)) + key
+    key = record[ROW_KEY] or b""
+    return _HEAD.pack(record[ROW_TIMESTAMP], len(key)) + key
 
 
 def _time_in(row_key: bytes) -> int:

@@ -46,8 +46,8 @@ class ExpiringMaps(StateMaps):
     def changes(self) -> Changes:
         changes = super().changes()
         same = self._assigned.difference(key for key, _, _ in changes)
-        kept = ((key, self._encoded(key), False) for key in sorted(same))
-        return changes + [change for change in kept if change[1] is not None]
+        kept = ((key, self._encoded(key)) for key in sorted(same))
+        return changes + [(key, value, False) for key, value in kept if value is not None]
 
     def apply(self, changes: Changes) -> None:
         record_ms = self._timestamp_ms

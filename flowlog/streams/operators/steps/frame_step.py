@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.operators.operator import Operator, Results
-from flowlog.streams.operators.rows import LEFT, OnFailure, Record
+from flowlog.streams.operators.rows import LEFT, ROW_STREAM_TIME, ROW_TIMESTAMP, OnFailure, Record
 
 if TYPE_CHECKING:
     from flowlog.streams.frames.steps import InputFrames, ResultFrames
@@ -61,7 +61,9 @@ class FrameStep(Operator):
             frame = self.inputs.of_rows(rows)
             latest_ms = _latest_ms(rows)
             # Encoded rows would overtake the results that wait to be encoded.
-            results += self.call(frame, latest_ms, int(rows[0][4]), may_write=not results)
+            results += self.call(
+                frame, latest_ms, int(rows[0][ROW_STREAM_TIME]), may_write=not results
+            )
             return 0
         except RegistryError:  # No record is to blame.
             raise
@@ -103,5 +105,5 @@ def _latest_ms(rows: Sequence[Record]) -> int:
 
     A time that is too far ahead has not moved stream time, and must not pass to all results.
     """
-    believed = [row[2] for row in rows if row[2] <= row[4]]
-    return max(believed or [row[2] for row in rows])
+    believed = [row[ROW_TIMESTAMP] for row in rows if row[ROW_TIMESTAMP] <= row[ROW_STREAM_TIME]]
+    return max(believed or [row[ROW_TIMESTAMP] for row in rows])

@@ -8,7 +8,7 @@ from itertools import chain, islice
 from typing import Any, Protocol
 
 from flowlog.streams.operators.fold import Bind, Fold
-from flowlog.streams.operators.rows import LEFT, OnFailure, Record
+from flowlog.streams.operators.rows import LEFT, ROW_KEY, ROW_STREAM_TIME, OnFailure, Record
 from flowlog.streams.operators.state_guard import Folded, StateGuard
 from flowlog.streams.operators.tables.keyed_table import KeyedStates
 from flowlog.streams.records import UNSET
@@ -225,7 +225,7 @@ class StatefulStep(KeyedStates):
         self._waiting = []
         due = self.due
         self.due = None
-        later_ms = max((record[4] for record in records), default=-1)
+        later_ms = max((record[ROW_STREAM_TIME] for record in records), default=-1)
         return self._run(chain(due, self._timers.among(records, later_ms)))
 
     def _remember(self, entry: Entry, before: Any, after: Any, timestamp_ms: int) -> None:
@@ -250,7 +250,7 @@ class StatefulStep(KeyedStates):
 
     def state_for(self, record: Record) -> bytes | None:
         """The encoded state that a call for this record finds."""
-        key = record[0] or b""
+        key = record[ROW_KEY] or b""
         entry = self._young.get(key) or self._load(key)
         return None if entry.value is UNSET else self._serde.encode(entry.value)
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from flowlog.streams.operators.rows import Record, Row
+from flowlog.streams.operators.rows import ROW_KEY, ROW_STREAM_TIME, ROW_TIMESTAMP, Record, Row
 from flowlog.streams.operators.schedule import Schedule
 
 FIRED_KEYS_MAX: Final = 10_000
@@ -111,9 +111,9 @@ class StreamTimers(TimerClock):
         pop_due = self.schedule.pop_due
         while records:
             record = records[0]
-            key = record[0]
-            timestamp_ms = record[2]
-            now_ms = min(record[4], stream_time_ms)
+            key = record[ROW_KEY]
+            timestamp_ms = record[ROW_TIMESTAMP]
+            now_ms = min(record[ROW_STREAM_TIME], stream_time_ms)
             yield from self._fire(pop_due, now_ms)
             self._now_ms = max(self._now_ms, now_ms)
             if timestamp_ms > now_ms and key is not None:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
-from flowlog.streams.operators.rows import LEFT, Row
+from flowlog.streams.operators.rows import LEFT, ROW_KEY, ROW_STREAM_TIME, ROW_TIMESTAMP, Row
 from flowlog.streams.records import UNSET
 from flowlog.streams.state.entry import Entry, Flushed, unpack_value
 from flowlog.streams.state.store import Store
@@ -159,22 +159,26 @@ class ExpiringTable(ExpiringStates, KeyedTable):
     def _unexpired_entries_for(self, row: Any) -> Sequence[Entry]:
         """A row's entry, unless it is empty or has expired; see `state_guard.EntriesOf`."""
         [entry] = self._entries_for(row)
-        if entry.value is UNSET or entry.timestamp_ms + self._ttl_ms < max(row[2], row[4]):
+        if entry.value is UNSET or entry.timestamp_ms + self._ttl_ms < max(
+            row[ROW_TIMESTAMP], row[ROW_STREAM_TIME]
+        ):
             return ()
         return (entry,)
 
     def _after_expiry(self, rows: Iterable[Row]) -> Iterator[Row]:
         """The rows that have a key. Each is folded in before the next is taken."""
         for row in rows:
-            if row[0] is None:
+            if row[ROW_KEY] is None:
                 self.dropped_count += 1
                 continue
-            entry = self._young.get(row[0]) or self._load(row[0])
-            self._end_if_old(entry, max(row[2], row[4]))  # stream time lags after rekeying
+            entry = self._young.get(row[ROW_KEY]) or self._load(row[ROW_KEY])
+            self._end_if_old(
+                entry, max(row[ROW_TIMESTAMP], row[ROW_STREAM_TIME])
+            )  # stream time lags after rekeying
             gone_ms = entry.timestamp_ms if entry.value is UNSET else -1
             if entry.value is UNSET:
                 entry.timestamp_ms = -1  # the new state does not inherit the old timestamp
-                if row[4] - row[2] > self._ttl_ms * LATE_SHARE:
+                if row[ROW_STREAM_TIME] - row[ROW_TIMESTAMP] > self._ttl_ms * LATE_SHARE:
                     self.on_late((row,))
             yield row
             if entry.value is UNSET:

@@ -12,11 +12,11 @@ from collections.abc import Collection, Iterable, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
-from flowlog.streams.operators.column_batch import Group
+from flowlog.streams.operators.column_batch import GROUP_KEY, Group
 from flowlog.streams.operators.fold import Fold, inlined
 from flowlog.streams.operators.group_fold import GroupUpdate, fold_groups
 from flowlog.streams.operators.operator import Table
-from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.operators.rows import LEFT, ROW_KEY, OnFailure, Row
 from flowlog.streams.operators.state_guard import StateGuard
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -84,7 +84,7 @@ class KeyedStates(Table):
         self._read_ahead(groups)
         cached = self._young.get
         load = self._load
-        entries = [cached(group[0]) or load(group[0]) for group in groups]
+        entries = [cached(group[GROUP_KEY]) or load(group[GROUP_KEY]) for group in groups]
         return fold_groups(groups, entries, update, self._fold.init, self._dirty)
 
     def add_first_state(self, key: bytes) -> None:
@@ -161,13 +161,14 @@ class KeyedStates(Table):
         """Read the keys of these rows from the store at once, unless they are cached."""
         if not self._is_complete and isinstance(rows, list) and len(rows) >= READ_AHEAD_MIN:
             keys = list(
-                set(map(itemgetter(0), rows)).difference(self._young).difference(self._old) - {None}
+                set(map(itemgetter(ROW_KEY), rows)).difference(self._young).difference(self._old)
+                - {None}
             )
             self._ahead = dict(zip(keys, self._store.get_many(keys), strict=True))
 
     def _entries_for(self, row: Any) -> Sequence[Entry]:
         """The entry that a row is folded into; see `state_guard.EntriesOf`."""
-        return (self._young.get(row[0]) or self._load(row[0]),)
+        return (self._young.get(row[ROW_KEY]) or self._load(row[ROW_KEY]),)
 
     def _load(self, key: bytes) -> Entry:
         entry = self._old.pop(key, None)

@@ -38,8 +38,8 @@ class RateLimit:
             due_ms = min(max(timestamp_ms, self._committed_ms), stream_time_ms) + self._every_ms
             held = self._schedule.get(key)
             if held is not None:
-                due_ms = held[0]
-                old = _decode(held[1])[2]
+                due_ms, held_update = held
+                _, _, old = _decode(held_update)
             self._schedule.put(key, due_ms, _encode((timestamp_ms, encoded, old)))
         while self._schedule.urgent:
             if held := self._schedule.get(key := self._schedule.urgent.pop()):

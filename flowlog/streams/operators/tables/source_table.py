@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any
 
 from flowlog.streams.operators.operator import Table
-from flowlog.streams.operators.rows import LEFT, Row
+from flowlog.streams.operators.rows import LEFT, ROW_KEY, ROW_TIMESTAMP, ROW_VALUE, Row
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.state.entry import (
@@ -168,8 +168,8 @@ class EachRowTable(SourceTable):
     def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Update]:
         updates = []
         for row in rows:
-            if row[0] is not None:
-                updates.append(self._update(row[0], row[1], row[2]))
+            if row[ROW_KEY] is not None:
+                updates.append(self._update(row[ROW_KEY], row[ROW_VALUE], row[ROW_TIMESTAMP]))
             super().process((row,))
         return updates
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from math import gcd, inf
 from typing import Any
 
-from flowlog.streams.operators.column_batch import Group
+from flowlog.streams.operators.column_batch import GROUP_KEY, GROUP_START, Group
 from flowlog.streams.operators.group_fold import GroupUpdate, fold_groups
 from flowlog.streams.operators.rows import LEFT, Row
 from flowlog.streams.records import UNSET
@@ -69,10 +69,11 @@ class HoppingTable(WindowTable):
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
         parts = {
             start_ms: self._open_part(start_ms)
-            for start_ms in dict.fromkeys(group[1] for group in groups)
+            for start_ms in dict.fromkeys(group[GROUP_START] for group in groups)
         }
         entries = [
-            parts[group[1]].get(group[0]) or parts[group[1]].setdefault(group[0], Entry(group[0]))
+            parts[group[GROUP_START]].get(group[GROUP_KEY])
+            or parts[group[GROUP_START]].setdefault(group[GROUP_KEY], Entry(group[GROUP_KEY]))
             for group in groups
         ]
         return fold_groups(groups, entries, update, self._fold.init, [])

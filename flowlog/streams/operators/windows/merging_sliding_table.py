@@ -12,7 +12,13 @@ from operator import attrgetter
 from typing import Any, Final
 
 from flowlog.streams.operators.fold import Fold
-from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.rows import (
+    ROW_MESSAGE,
+    ROW_STREAM_TIME,
+    ROW_TIMESTAMP,
+    ROW_VALUE,
+    Row,
+)
 from flowlog.streams.records import UNSET
 from flowlog.streams.state.entry import Flushed, Update
 
@@ -94,7 +100,7 @@ class MergingSlidingTable(SlidingTable):
     def _add(self, key: bytes, row: Row, open_from_ms: int) -> None:
         spans = self._spans.get(key, [])
         gathered = self._gathered.get(key)
-        timestamp_ms = row[2]
+        timestamp_ms = row[ROW_TIMESTAMP]
         if timestamp_ms < max(open_from_ms, self._size_ms) or not (
             gathered or self._has_many(spans, timestamp_ms)
         ):
@@ -105,8 +111,8 @@ class MergingSlidingTable(SlidingTable):
             gathered = self._gathered[key] = Gathered(self._fold, spans)
         try:
             if self._fold.bind is not None:
-                self._fold.bind(row[3], key, timestamp_ms)
-            state = self._fold.next_state(gathered.states.get(timestamp_ms, UNSET), row[1])
+                self._fold.bind(row[ROW_MESSAGE], key, timestamp_ms)
+            state = self._fold.next_state(gathered.states.get(timestamp_ms, UNSET), row[ROW_VALUE])
         except Exception as error:
             self._on_failure(error, row)
             return
@@ -117,7 +123,7 @@ class MergingSlidingTable(SlidingTable):
         gathered.add(timestamp_ms, state)
         changed += self._newly_changed(spans, timestamp_ms, gathered)
         for span in sorted(filter(None, changed), key=_START):
-            self._has_changed(span, row[4])
+            self._has_changed(span, row[ROW_STREAM_TIME])
 
     def _has_many(self, spans: list[Span], timestamp_ms: int) -> bool:
         from_ms = timestamp_ms - self._size_ms

@@ -62,8 +62,9 @@ class PaneTable(HoppingTable):
     def _stored_prefixes(self) -> Iterator[bytes]:
         begin = NEW_ROWS
         while first_row := next(self._store.scan(begin, CURSOR_KEY), None):
-            level, start_ms, _ = split_pane_key(first_row[0])
-            yield first_row[0][:PREFIX_BYTES]
+            first_key, _ = first_row
+            level, start_ms, _ = split_pane_key(first_key)
+            yield first_key[:PREFIX_BYTES]
             begin = pane_prefix(level, start_ms + 1)
 
     @property

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from flowlog.streams.operators.fold import Fold, inlined
-from flowlog.streams.operators.rows import LEFT, Row
+from flowlog.streams.operators.rows import LEFT, ROW_TIMESTAMP, Row
 from flowlog.streams.operators.state_guard import EntriesOf
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -123,7 +123,7 @@ class SessionTable(SpanTable):
 
     def _place(self, key: bytes, row: Row, open_from_ms: int) -> None:
         """Add a row to whichever sessions are near it, unless it is late."""
-        timestamp_ms = end_ms = row[2]
+        timestamp_ms = end_ms = row[ROW_TIMESTAMP]
         near = []
         for span in self._spans.get(key, ()):
             is_near = span.start_ms - self._gap_ms <= timestamp_ms <= span.end_ms + self._gap_ms

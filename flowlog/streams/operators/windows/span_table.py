@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from flowlog.streams.operators.fold import Fold
-from flowlog.streams.operators.rows import OnFailure, Row
+from flowlog.streams.operators.rows import ROW_KEY, ROW_STREAM_TIME, ROW_TIMESTAMP, OnFailure, Row
 from flowlog.streams.records import UNSET, Tombstone, Unset
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import (
@@ -130,8 +130,8 @@ class SpanTable(WindowedFold):
 
     def _listing_near(self, rows: Iterable[Row]) -> Iterator[Row]:
         for row in rows:
-            if (key := row[0]) is not None:
-                bounds = self._near_bounds(row[2], row[4] - self._wait_ms)
+            if (key := row[ROW_KEY]) is not None:
+                bounds = self._near_bounds(row[ROW_TIMESTAMP], row[ROW_STREAM_TIME] - self._wait_ms)
                 for timestamp_ms, stored_key in self._spilled.take_near(key, *bounds):
                     self._list_again(self._stored_span(stored_key, timestamp_ms))
             yield row

@@ -13,6 +13,7 @@ from typing import Final
 from flowlog.streams.state.entry import pack_timestamp, pack_value, unpack_value
 from flowlog.streams.state.spilled_times import (
     SPILLED,
+    TIMED_TIME,
     SpilledTimes,
     clear_spilled,
     write_spilled,
@@ -62,7 +63,7 @@ class SpilledSpans:
     def take_near(self, key: bytes, first_end_ms: int, last_start_ms: int) -> list[StoredSpan]:
         """Remove a key's windows within these bounds. Of those from `first_end_ms` on, none may lie within another."""
         spans: list[StoredSpan] = []
-        if self.by_end.first is None or first_end_ms > self.by_end.last[0]:
+        if self.by_end.first is None or first_end_ms > self.by_end.last[TIMED_TIME]:
             return spans
         head = _head(key)
         begin = head + pack_start(max(0, first_end_ms))

@@ -14,10 +14,10 @@ from math import gcd
 from operator import attrgetter
 from typing import Any
 
-from flowlog.streams.operators.column_batch import Group
+from flowlog.streams.operators.column_batch import GROUP_KEY, GROUP_START, Group
 from flowlog.streams.operators.fold import Fold, inlined
 from flowlog.streams.operators.group_fold import GroupUpdate, fold_groups
-from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.operators.rows import LEFT, ROW_KEY, OnFailure, Row
 from flowlog.streams.operators.state_guard import EntriesOf
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -192,12 +192,12 @@ class WindowTable(WindowedFold):
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
         keys = defaultdict(list)
         for group in groups:
-            keys[group[1]].append(group[0])
+            keys[group[GROUP_START]].append(group[GROUP_KEY])
         windows = {
             start_ms: self._with_keys(start_ms, window_keys)
             for start_ms, window_keys in keys.items()
         }
-        entries = [windows[group[1]][group[0]] for group in groups]
+        entries = [windows[group[GROUP_START]][group[GROUP_KEY]] for group in groups]
         return fold_groups(groups, entries, update, self._fold.init, self._dirty)
 
     def _process_hops(self, rows: Iterable[Row]) -> None:
@@ -271,10 +271,10 @@ class WindowTable(WindowedFold):
     def _process_each(self, rows: Iterable[Row]) -> None:
         """Like `process`, for any number of windows per row and any `emit`."""
         for row in rows:
-            if row[0] is None:
+            if row[ROW_KEY] is None:
                 self.dropped_count += 1
             else:
-                self._add(row[0], row)
+                self._add(row[ROW_KEY], row)
 
     def _add(self, key: bytes, row: Row) -> None:
         """Fold a row into all windows that take it, or into none if the function raises."""
@@ -490,7 +490,8 @@ class WindowTable(WindowedFold):
         while has_stored or index < len(keys):
             rows = list(islice(self._store.scan(begin, end), self.step_rows)) if has_stored else []
             if has_stored := len(rows) == self.step_rows:
-                begin = rows[-1][0] + b"\0"
+                last_key, _ = rows[-1]
+                begin = last_key + b"\0"
                 until = bisect_left(keys, begin[START_BYTES:], index)
             else:
                 until = len(keys) if rows else index + self.step_rows

@@ -183,7 +183,8 @@ class _Places:
             return
         if behind := self.lanes[call.lane]:
             entry = behind.popleft()
-            heappush(self.ready.setdefault(entry[1].caller, []), entry)
+            _, next_call = entry
+            heappush(self.ready.setdefault(next_call.caller, []), entry)
         else:
             del self.lanes[call.lane]
 

@@ -33,7 +33,7 @@ from flowlog.streams.control.logs.connector_log import ConnectorLog, note_histor
 from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.control.logs.type_log import SourceTypePublisher
 from flowlog.streams.on_error import Dlq
-from flowlog.streams.ports import CommitRefusedError, Output, OutRow, Work
+from flowlog.streams.ports import OUT_KEY, OUT_VALUE, CommitRefusedError, Output, OutRow, Work
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.graph.connectors import DeclaredSource
@@ -252,12 +252,14 @@ class _SourceWriter:
         bad_rows = list(chunk.bad_rows)
         rows = self._resync.marked(self._encoded(chunk, bad_rows))
         if self._table is not None:
-            self._table.count_repeats(row[0] for row in rows)
+            self._table.count_repeats(row[OUT_KEY] for row in rows)
         refused = self._output.send(self._source.name, rows)
         for error, row in refused:
             if not isinstance(error, _ROW_ERRORS):  # A broker may not know the topic yet.
                 raise CommitRefusedError(str(error))
-            bad_rows.append(BadRow(error, _place(chunk, row[0]), row[1], row[0]))
+            bad_rows.append(
+                BadRow(error, _place(chunk, row[OUT_KEY]), row[OUT_VALUE], row[OUT_KEY])
+            )
         for bad in bad_rows:
             set_aside(self._source, bad, self._output)
         of_resync = self._resync.positions_after(len(rows) - len(refused), bad_rows)

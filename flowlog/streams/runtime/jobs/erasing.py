@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.rows import ROW_KEY
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.records import Tombstone
 from flowlog.streams.runtime.tasks.task import Task
@@ -73,7 +74,7 @@ def drop_calls(task: Task, keys_by_step: Mapping[str, Collection[bytes]]) -> Non
         erased = [
             record
             for record in queue.records.values()
-            if record.row[0] in (own if record.source else of_tables)
+            if record.row[ROW_KEY] in (own if record.source else of_tables)
             or (record.source and record.source.message.key() in of_events)
         ]
         if erased:

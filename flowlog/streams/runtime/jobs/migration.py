@@ -119,7 +119,8 @@ class RowWalks(Share):
                 return list(map(encode, decode([stored[TIMESTAMP_BYTES:] for _, stored in rows])))
             except Exception as error:
                 if len(rows) == 1:
-                    raise _failure(node.name, layout.owner_of(rows[0][0]) or b"", error) from error
+                    [(row_key, _)] = rows
+                    raise _failure(node.name, layout.owner_of(row_key) or b"", error) from error
             return [convert([row])[0] for row in rows]  # This finds the row that fails.
 
         for rows in scan.chunks(is_over):
@@ -140,7 +141,11 @@ class RowWalks(Share):
             self._mute_waiting_groups(node, self.pending[1:])
         rows = StoredRows(node, task.stores[node.name])
         scan = scan or rows.scan(walk.cursor)
-        due = (row for row in scan.batch(is_over) if not rows.is_held_back(row[0], rows.time_ms))
+        due = (
+            (key, stored)
+            for key, stored in scan.batch(is_over)
+            if not rows.is_held_back(key, rows.time_ms)
+        )
         self._emit([rows.update(*row) for row in due])
         return scan
 

@@ -246,7 +246,9 @@ class TaskResync:
         cursor = RowCursor(share.progress.head)
         if step is ResyncStep.DELETING and self._scratch is not None:
             scan = self._scan = self._scan or RowScan(self._scratch, cursor)
-            gone = (row for row in scan.batch(is_over) if self._is_gone(rows, row[0]))
+            gone = (
+                (key, stored) for key, stored in scan.batch(is_over) if self._is_gone(rows, key)
+            )
             updates: list[Update] = [
                 (key, Tombstone, max(unpack_value(stored)[0], rows.time_ms), None, None)
                 for key, stored in gone

@@ -29,7 +29,8 @@ class DiskStore(MemoryStore):
     def _change_index(self, changes: Collection[Change]) -> None:
         """A step of a build is lost together with the write before it."""
         if self._undo:
-            self._undo[-1][2].extend((key, self._index_values.get(key)) for key, _ in changes)
+            _, _, index_rows = self._undo[-1]
+            index_rows.extend((key, self._index_values.get(key)) for key, _ in changes)
         super()._change_index(changes)
 
     def clear(self) -> None:

@@ -118,10 +118,13 @@ class Reporter:
         )
 
     def _graph(self, topology: Topology, flawed: Sequence[FlawedView]) -> Graph:
-        drawn = self._drawn
-        if drawn is None or drawn[0] is not topology or drawn[1] is not flawed:
-            drawn = self._drawn = topology, flawed, graph_of(topology, flawed)
-        return drawn[2]
+        if (drawn := self._drawn) is not None:
+            drawn_topology, drawn_flawed, graph = drawn
+            if drawn_topology is topology and drawn_flawed is flawed:
+                return graph
+        graph = graph_of(topology, flawed)
+        self._drawn = topology, flawed, graph
+        return graph
 
 
 def _steps(

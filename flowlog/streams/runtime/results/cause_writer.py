@@ -9,7 +9,7 @@ import msgspec
 
 from flowlog.streams.operators.event_sourcing.command_records import CAUSE, REPLAYED, is_replayed
 from flowlog.streams.operators.steps.timers import TimerCause
-from flowlog.streams.ports import OutRow
+from flowlog.streams.ports import OUT_MESSAGE, OutRow
 from flowlog.streams.stored.dead_letters import LetterMessage
 from flowlog.streams.topology.analysis.deletes import DELETE_HEADER
 from flowlog.streams.topology.graph.nodes import Node
@@ -39,7 +39,7 @@ class CauseWriter:
     def before_send(self, topic: str, rows: list[OutRow]) -> None:
         """Give the rows their causes, if the topic needs them."""
         if causes := self.topics.get(topic):
-            rows[:] = [_with_cause(row, causes.next_of(row[4])) for row in rows]
+            rows[:] = [_with_cause(row, causes.next_of(row[OUT_MESSAGE])) for row in rows]
 
     def committed(self) -> None:
         """See `RecordIds.committed`."""

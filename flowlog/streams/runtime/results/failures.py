@@ -27,8 +27,9 @@ from flowlog.registry.errors import RegistryError
 from flowlog.streams.activity.report import ErrorReport
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
+from flowlog.streams.operators.rows import ROW_KEY, ROW_TIMESTAMP, ROW_VALUE
 from flowlog.streams.operators.steps.timers import source_message
-from flowlog.streams.ports import OutRow
+from flowlog.streams.ports import OUT_KEY, OUT_TIMESTAMP, OutRow
 from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
@@ -118,8 +119,10 @@ class Failures:
         """
         message = source_message(message)
         policy = self.policy_of(step)
-        if (replay := self._replay) and replay[0] is step and replay[1] is message:
-            policy = policy if isinstance(policy, Dlq) else replay[2]
+        if self._replay and not isinstance(policy, Dlq):
+            replayed_step, replayed_message, replay_policy = self._replay
+            if replayed_step is step and replayed_message is message:
+                policy = replay_policy
         if isinstance(error, DeferredError) and not isinstance(policy, Dlq):
             policy = SKIP
         goes_on = isinstance(error, NotStorableError) and policy != STOP
@@ -137,7 +140,7 @@ class Failures:
         if step and isinstance(given, Given) and (readable := readable_row(step, given, message)):
             row = readable
             message = None
-        text = self._describe(error, step, message, row[0] if row else None)
+        text = self._describe(error, step, message, row[ROW_KEY] if row else None)
         log.debug("%s", text, exc_info=error)
         name = "?" if step is None else step.name
         outcome: Outcome
@@ -163,7 +166,7 @@ class Failures:
                 error, "" if step is None else step.public_name, message, row or (), serde, kept
             )
             if shown := self._inputs.readable_value(message):
-                letter = letter[0], shown, *letter[2:]
+                letter = letter[OUT_KEY], shown, *letter[OUT_TIMESTAMP:]
             self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
         else:
             raise ProcessingError(text, place=line_of_user(error)) from error
@@ -249,9 +252,9 @@ def dead_letter(
         "step": step,
     }
     if message is None:
-        key = row[0]
-        value = _encoded(row[1], serde)
-        timestamp_ms = row[2]
+        key = row[ROW_KEY]
+        value = _encoded(row[ROW_VALUE], serde)
+        timestamp_ms = row[ROW_TIMESTAMP]
         headers = []
     else:
         key = message.key()
@@ -284,8 +287,8 @@ def _report(
         key = message.key()
         value = message.value()
     elif row:
-        key = row[0]
-        value = _encoded(row[1], serde)
+        key = row[ROW_KEY]
+        value = _encoded(row[ROW_VALUE], serde)
     return ErrorReport(
         at_ms=time.time_ns() // 1_000_000,
         step=step,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
-from flowlog.streams.ports import OutRow, Refused, Sender, SignedRows
+from flowlog.streams.ports import OUT_KEY, OutRow, Refused, Sender, SignedRows
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.graph.nodes import Node
 
@@ -147,7 +147,7 @@ class Outputs:
         self._pinned.clear()
         for topic, partition, last_rows, on_refused in self._with_headers:
             for error, row in sender.send(topic, last_rows, partition):
-                if row[0] == last_rows[-1][0]:
+                if row[OUT_KEY] == last_rows[-1][OUT_KEY]:
                     raise error
                 on_refused()
         self._with_headers.clear()

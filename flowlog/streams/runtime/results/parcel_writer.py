@@ -20,7 +20,7 @@ from flowlog.streams.operators.gathering.parcels import (
     pack,
     pack_rows,
 )
-from flowlog.streams.ports import OutRow, Refused, Sender
+from flowlog.streams.ports import OUT_TIMESTAMP, OutRow, Refused, Sender
 from flowlog.streams.topology.graph.topics import Channel
 
 
@@ -147,6 +147,6 @@ class ParcelWriter:
                 topic, partition = self.sources[piece.channel]
                 load = replace(load, topic=topic, partition=partition, runs=piece.runs)
             loads.append(load)
-        time_ms = max([1, *(piece.rows[-1][2] for piece in pieces)])
+        time_ms = max([1, *(piece.rows[-1][OUT_TIMESTAMP] for piece in pieces)])
         part = Part(is_last, loads, self.offsets if is_last else ())
         return self._key, pack(part), time_ms, None, None

@@ -12,7 +12,14 @@ from typing import Any, Final
 
 from msgspec import UNSET
 
-from flowlog.streams.operators.changing_rows.row_changes import CHANGES, Changer, RowChange
+from flowlog.streams.operators.changing_rows.row_changes import (
+    CHANGE_COUNT,
+    CHANGE_IDENTITY,
+    CHANGE_OLD,
+    CHANGES,
+    Changer,
+    RowChange,
+)
 from flowlog.streams.operators.changing_rows.unreported import (
     Failure,
     Place,
@@ -95,8 +102,8 @@ class Unreported:
             return changer
 
         def change(key: Any, given: RowChange) -> Iterable[tuple[Any, RowChange]]:
-            if key is not None and (given[0] is not None or step.carries_rows):
-                self._retract(step, key, given[2], given[3])
+            if key is not None and (given[CHANGE_OLD] is not None or step.carries_rows):
+                self._retract(step, key, given[CHANGE_IDENTITY], given[CHANGE_COUNT])
             return changer(key, given)
 
         return change

@@ -296,7 +296,8 @@ class TableRoutes:
         where |= {"role": "active"} if page.lag is None else {"role": "standby", "lag": page.lag}
         where |= caveats(node, scan, parameters)
         if not window_of(node):
-            return json_answer({**name, **row_fields(node, rows[0][1]), **where})
+            _, row = rows[0]
+            return json_answer({**name, **row_fields(node, row), **where})
         windows = [row_fields(node, row) for _, row in rows]
         return json_answer({**name, "windows": windows, "next": after, **where})
 

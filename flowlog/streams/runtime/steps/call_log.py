@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Any
 from zlib import crc32
 
-from flowlog.streams.operators.rows import Record
+from flowlog.streams.operators.rows import ROW_KEY, ROW_TIMESTAMP, ROW_VALUE, Record, with_value
 from flowlog.streams.operators.steps.parked_records import ParkedMessage
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.runtime.results.outputs import PreparedSend, SentBy
@@ -212,11 +212,12 @@ class CallLog:
         return record
 
     def _decode_values(self, record: OpenRecord, call: StoredCall) -> None:
-        key, encoded = record.row[:2]
+        key = record.row[ROW_KEY]
+        encoded = record.row[ROW_VALUE]
         results: list[Record] = []
         for result, (_, timer) in zip(self.results_of(call), call.results, strict=True):
             if timer is None:
-                results.append((key, result, *record.row[2:]))
+                results.append(with_value(record.row, result))
             else:
                 results.append(
                     (
@@ -234,7 +235,7 @@ class CallLog:
                 None if value is None else serde.decode(value)
                 for serde, value in zip(self._argument_serdes, encoded, strict=True)
             )
-            record.row = (key, values, *record.row[2:])
+            record.row = (key, values, *record.row[ROW_TIMESTAMP:])
 
     def _shared(self, cause: TimerCause) -> TimerCause:
         """One object for all results of a timer's call, because `RecordIds` counts them by that."""

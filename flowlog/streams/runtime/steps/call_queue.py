@@ -25,8 +25,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TableMovingError
-from flowlog.streams.operators.rows import OnFailure, Record
+from flowlog.streams.operators.rows import (
+    ROW_KEY,
+    ROW_MESSAGE,
+    ROW_STREAM_TIME,
+    ROW_VALUE,
+    OnFailure,
+    Record,
+    is_table_update,
+    with_value,
+)
 from flowlog.streams.operators.steps.timers import source_message
+from flowlog.streams.ports import OUT_VALUE
 from flowlog.streams.runtime.calls.attempts import PrepareSend
 from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, Caller, CallPool
 from flowlog.streams.runtime.calls.sizes import size_of
@@ -234,7 +244,7 @@ class CallQueue(ABC):
         holds_ms = [self._time_ms] * len(rows)
         if self.rules.needs_exact_time and not self.rules.has_delayed_input:
             for index in reversed(range(len(rows))):  # A late record may name a later time.
-                time_ms = min(time_ms, rows[index][4])
+                time_ms = min(time_ms, rows[index][ROW_STREAM_TIME])
                 holds_ms[index] = max(time_ms, self._time_ms)
         groups = dict[Hashable, int]()
         now_s = self._pool.now_s()
@@ -245,21 +255,23 @@ class CallQueue(ABC):
 
     def _group_of(self, row: Record, groups: dict[Hashable, int]) -> int:
         """The group of the next record. `groups`: by cause, those of its batch so far."""
-        if not self.rules.keeps_groups or row[3] is None:
+        if not self.rules.keeps_groups or is_table_update(row):
             return self._next_number
-        return groups.setdefault(self._tools.ids.counted_cause(row[3]), self._next_number)
+        return groups.setdefault(self._tools.ids.counted_cause(row[ROW_MESSAGE]), self._next_number)
 
     def _append(self, row: Record, group: int, hold_ms: int, now_s: float) -> OpenRecord:
         number = self._next_number
-        message = source_message(row[3])
+        message = source_message(row[ROW_MESSAGE])
         tools = self._tools
         self._next_number += 1
-        record = OpenRecord(row, number, group, hold_ms, self.offsets, now_s, size_of(row[1]))
+        record = OpenRecord(
+            row, number, group, hold_ms, self.offsets, now_s, size_of(row[ROW_VALUE])
+        )
         self._keep(record, message, number)
         if tools.ids.is_numbered:
-            record.id_number = tools.ids.next_number(row[3])
+            record.id_number = tools.ids.next_number(row[ROW_MESSAGE])
         if tools.traces is not None:
-            record.trace = tools.traces.context_of(self.node, row[0], row[3])
+            record.trace = tools.traces.context_of(self.node, row[ROW_KEY], row[ROW_MESSAGE])
         if type(message) is LetterMessage:  # Its replay reports how it has ended.
             self._has_unstorable = True
         return record
@@ -304,7 +316,7 @@ class CallQueue(ABC):
             return 0
         size_bytes = size_of(call.result)
         for send in self._sends_of(call):
-            size_bytes += len(send.row[1] or b"")
+            size_bytes += len(send.row[OUT_VALUE] or b"")
         return size_bytes
 
     def _note_time(self, time_ms: int) -> None:
@@ -343,7 +355,7 @@ class CallQueue(ABC):
         if isinstance(error, TableMovingError) or not isinstance(error, Exception):
             raise error
         self._tools.ids.latest_number = id_number
-        self._tools.fail(error, (row[0], row[1][0], *row[2:]))
+        self._tools.fail(error, with_value(row, row[ROW_VALUE][0]))
 
     def _emit(self) -> None:
         """Pass on the results whose turn it is."""
@@ -443,7 +455,9 @@ class CallQueue(ABC):
                 if record.is_stored:
                     continue
                 if ids.is_numbered and not record.id:
-                    record.id = ids.id_of(record.row[3], record.row[0], record.id_number)
+                    record.id = ids.id_of(
+                        record.row[ROW_MESSAGE], record.row[ROW_KEY], record.id_number
+                    )
                 self.log.put_record(record, may_share_message=may_share)
                 record.is_stored = True
         except Exception as error:  # A serde may raise anything.
@@ -470,7 +484,7 @@ class CallQueue(ABC):
             except Exception as error:  # A serde may raise anything.
                 message = f"a record or result that waits in {self.node.name} does not fit its type"
                 raise stranded(f"{message}: {error}") from error
-            record.size_bytes = size_of((record.row[1], call.results, call.sends))
+            record.size_bytes = size_of((record.row[ROW_VALUE], call.results, call.sends))
             record.is_stored = True
             source_number = number if call.record.source is None else call.record.source
             self._keep(record, call.record.message, source_number)

@@ -10,7 +10,7 @@ from typing import Final
 from flowlog.streams.durations import to_text
 from flowlog.streams.losses import note_loss
 from flowlog.streams.operators.blocks import record_count
-from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.rows import ROW_STREAM_TIME, ROW_TIMESTAMP, Row
 from flowlog.streams.progress.waits import Lateness, Silence
 from flowlog.streams.time_units import YEAR_MS
 from flowlog.streams.topology.analysis.delays import is_awaited
@@ -48,8 +48,10 @@ class LateRecords:
     def __call__(self, rows: Sequence[Row]) -> None:
         note_loss("late")
         self._count += record_count(rows)
-        self._most_ms = max(self._most_ms, max(row[4] - row[2] for row in rows))
-        self._last_ms = rows[-1][2], rows[-1][4]
+        self._most_ms = max(
+            self._most_ms, max(row[ROW_STREAM_TIME] - row[ROW_TIMESTAMP] for row in rows)
+        )
+        self._last_ms = rows[-1][ROW_TIMESTAMP], rows[-1][ROW_STREAM_TIME]
 
     def maybe_warn(self) -> None:
         """Warn if the count has doubled.

@@ -14,7 +14,15 @@ from functools import cached_property
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
-from flowlog.streams.ports import OutRow
+from flowlog.streams.operators.rows import ROW_KEY, ROW_MESSAGE, ROW_TIMESTAMP
+from flowlog.streams.ports import (
+    OUT_HEADERS,
+    OUT_KEY,
+    OUT_MESSAGE,
+    OUT_TIMESTAMP,
+    OUT_VALUE,
+    OutRow,
+)
 from flowlog.streams.runtime.results.outputs import SentBy
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.topology.graph.nodes import Node
@@ -96,8 +104,14 @@ class OldRecords:
         if (facts := node.rows) and side not in facts.record_sides:
             return rows  # They are a table's, which says when they go.
         if size := node.window_bytes:
-            return [row for row in rows if not self._is_old(node, (row[0] or b"")[:-size], row)]
-        return [row for row in rows if row[0] not in keys or not self._is_old(node, row[0], row)]
+            return [
+                row for row in rows if not self._is_old(node, (row[ROW_KEY] or b"")[:-size], row)
+            ]
+        return [
+            row
+            for row in rows
+            if row[ROW_KEY] not in keys or not self._is_old(node, row[ROW_KEY], row)
+        ]
 
     def erased_keys(self, node: Node) -> Collection[bytes]:
         """The keys of which a step may not take every record."""
@@ -105,8 +119,8 @@ class OldRecords:
 
     def _is_old(self, node: Node, key: bytes, row: Any) -> bool:
         erased = self._erased.by_store[node.name].get(key)
-        time_ms = row[2]
-        message = row[3]
+        time_ms = row[ROW_TIMESTAMP]
+        message = row[ROW_MESSAGE]
         if node.events and message.topic() not in self._commands:
             return False  # Its events and outcomes name their era.
         return erased is not None and (
@@ -128,14 +142,18 @@ class OldRecords:
             rows[:] = [
                 row
                 for row in rows
-                if (erased := keys.get((row[0] or b"")[:end])) is None
-                or row[1] is None
-                or not is_old(erased, row[4], row[2])
+                if (erased := keys.get((row[OUT_KEY] or b"")[:end])) is None
+                or row[OUT_VALUE] is None
+                or not is_old(erased, row[OUT_MESSAGE], row[OUT_TIMESTAMP])
             ]
         if topic in self._commands and (request := self._erased.in_progress):
             # A call that ends now was made for an old record. Its command would bring the key back.
             erased_key = request.tables.get(self._aggregates[topic])
-            rows[:] = [row for row in rows if row[0] != erased_key or type(row[4]) is not SentBy]
+            rows[:] = [
+                row
+                for row in rows
+                if row[OUT_KEY] != erased_key or type(row[OUT_MESSAGE]) is not SentBy
+            ]
         if topic in self._commands and self.aggregate:
             # So would that of a call for any event from before the erasure, however late it ends.
             keys = self._erased.by_store.get(self._aggregates[topic], {})
@@ -143,8 +161,8 @@ class OldRecords:
             rows[:] = [
                 row
                 for row in rows
-                if (erased := keys.get(row[0] or b"")) is None
-                or era_of(row[4].message) >= erased.number
+                if (erased := keys.get(row[OUT_KEY] or b"")) is None
+                or era_of(row[OUT_MESSAGE].message) >= erased.number
             ]
         self._add_eras(topic, rows)
 
@@ -182,5 +200,9 @@ class OldRecords:
         keys = self._erased.by_key
         era_of = self._erased.era_of
         for index, row in enumerate(rows):
-            if (takes_all or row[0] in keys) and (era := era_of(row[4])):
-                rows[index] = *row[:3], [*(row[3] or ()), (ERA_HEADER, b"%d" % era)], row[4]
+            if (takes_all or row[OUT_KEY] in keys) and (era := era_of(row[OUT_MESSAGE])):
+                rows[index] = (
+                    *row[:OUT_HEADERS],
+                    [*(row[OUT_HEADERS] or ()), (ERA_HEADER, b"%d" % era)],
+                    row[OUT_MESSAGE],
+                )

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Final
 
 from flowlog.streams.ports import OutRow
-from flowlog.streams.state.entry import ChangelogRow, unpack_value
+from flowlog.streams.state.entry import CHANGELOG_KEY, ChangelogRow, unpack_value
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.restore_start import REPEAT_HEADER, START_HEADER, encode_start
@@ -88,9 +88,11 @@ class Rewrite:
             self._measure(rows)
             return []
         self._is_written = self._cursor is None
-        changed = {row[0] for row in changes}
+        changed = {row[CHANGELOG_KEY] for row in changes}
         records = self._records_of(rows)
-        return [(*record, _REPEATED, None) for record in records if record[0] not in changed]
+        return [
+            (*record, _REPEATED, None) for record in records if record[CHANGELOG_KEY] not in changed
+        ]
 
     def _records_of(self, rows: Sequence[tuple[bytes, bytes]]) -> list[ChangelogRow]:
         if self._layout.log_form is not None:
@@ -138,12 +140,13 @@ class Rewrite:
         rows = list(islice(stored_rows, min(changed_count, STEP_ROWS)))
         size_bytes = 0
         for row in stored_rows:
+            row_key, stored = row
             is_full = len(rows) >= STEP_ROWS + changed_count or size_bytes >= STEP_BYTES
             if is_full:
-                self._cursor = row[0]
+                self._cursor = row_key
                 return rows
             rows.append(row)
-            size_bytes += len(row[1]) if len(rows) > changed_count else 0
+            size_bytes += len(stored) if len(rows) > changed_count else 0
         self._cursor = None
         return rows
 

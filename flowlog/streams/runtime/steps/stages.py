@@ -21,13 +21,21 @@ from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.ordering.order_watch import OrderWatch
-from flowlog.streams.operators.rows import OnFailure, Row
+from flowlog.streams.operators.rows import (
+    ROW_HEADERS,
+    ROW_KEY,
+    ROW_MESSAGE,
+    ROW_STREAM_TIME,
+    ROW_TIMESTAMP,
+    OnFailure,
+    Row,
+)
 from flowlog.streams.operators.windows.key_time_table import KeyTimeTable
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
 from flowlog.streams.state.budget import MemoryUse, StateMemory
-from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
+from flowlog.streams.state.entry import CHANGELOG_KEY, Flushed, pack_value, unpack_value
 from flowlog.streams.state.hidden_rows import WithoutRows
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
@@ -134,11 +142,17 @@ class OperatorStage:
         if (end_ms := self.end_ms) is not None:
             stream_time_ms = max(stream_time_ms, end_ms)
             for rows in self.inputs:  # They come round a loop, and must not open a window again.
-                rows[:] = [(*row[:4], max(row[4], end_ms), *row[5:]) for row in rows]
+                rows[:] = [
+                    (*row[:ROW_STREAM_TIME], max(row[ROW_STREAM_TIME], end_ms), *row[ROW_HEADERS:])
+                    for row in rows
+                ]
         if (held_ms := self.held_ms) is not None:
             stream_time_ms = min(stream_time_ms, held_ms)
             for rows in self.inputs if self.delay_ms is None else ():
-                rows[:] = [(*row[:4], min(row[4], held_ms), *row[5:]) for row in rows]
+                rows[:] = [
+                    (*row[:ROW_STREAM_TIME], min(row[ROW_STREAM_TIME], held_ms), *row[ROW_HEADERS:])
+                    for row in rows
+                ]
         if self.delay_ms is None:
             self.now_ms = stream_time_ms
         operator = self.operator
@@ -147,7 +161,7 @@ class OperatorStage:
                 self._counts["records"] += len(rows)
                 if self.delay_ms is not None:
                     now = (self.now_ms,)
-                    rows[:] = [row[:4] + now + row[5:] for row in rows]
+                    rows[:] = [row[:ROW_STREAM_TIME] + now + row[ROW_HEADERS:] for row in rows]
                 if len(kept := self._old_records.without_old(self.node, rows, side)) < len(rows):
                     self._counts["dropped"] += len(rows) - len(kept)
                     rows[:] = kept
@@ -161,7 +175,9 @@ class OperatorStage:
         if operator.due is None:
             self._advance()
         if operator.dropped_count:
-            keyless = (row[3] for rows in self.inputs for row in rows if row[0] is None)
+            keyless = (
+                row[ROW_MESSAGE] for rows in self.inputs for row in rows if row[ROW_KEY] is None
+            )
             self._drops.in_operator(self.node, operator.dropped_count, next(keyless, None))
             operator.dropped_count = 0
         if operator.unmatched_count:
@@ -173,9 +189,16 @@ class OperatorStage:
     def limit_rows_to(self, time_ms: int) -> None:
         """Let no buffered row be judged by a later stream time than this."""
         for rows in self.inputs:
-            if rows and max(map(itemgetter(4), rows)) > time_ms:
+            if rows and max(map(itemgetter(ROW_STREAM_TIME), rows)) > time_ms:
                 # The type of the time may say that the row is too far ahead.
-                rows[:] = [(*row[:4], type(row[4])(min(row[4], time_ms)), *row[5:]) for row in rows]
+                rows[:] = [
+                    (
+                        *row[:ROW_STREAM_TIME],
+                        type(row[ROW_STREAM_TIME])(min(row[ROW_STREAM_TIME], time_ms)),
+                        *row[ROW_HEADERS:],
+                    )
+                    for row in rows
+                ]
 
     def _feed(self, rows: list[Any], side: int) -> None:
         operator = self.operator
@@ -189,13 +212,15 @@ class OperatorStage:
 
     def _has_missed(self, rows: Sequence[Row]) -> bool:
         behind_ms = self.node.time.missed_after_ms
-        return behind_ms is not None and any(row[2] + behind_ms < row[4] for row in rows)
+        return behind_ms is not None and any(
+            row[ROW_TIMESTAMP] + behind_ms < row[ROW_STREAM_TIME] for row in rows
+        )
 
     def _fail_unfit(self, rows: list[Any], needs: RecordNeeds) -> None:
         """Take out the rows that do not meet the needs."""
-        lacks_keys = needs.has_key and not all(map(itemgetter(0), rows))
-        if lacks_keys or min(map(itemgetter(2), rows), default=inf) < needs.earliest_ms:
-            judged = [(row, needs.error_of(row[0], row[2])) for row in rows]
+        lacks_keys = needs.has_key and not all(map(itemgetter(ROW_KEY), rows))
+        if lacks_keys or min(map(itemgetter(ROW_TIMESTAMP), rows), default=inf) < needs.earliest_ms:
+            judged = [(row, needs.error_of(row[ROW_KEY], row[ROW_TIMESTAMP])) for row in rows]
             rows[:] = [row for row, error in judged if error is None]
             for row, error in judged:
                 if error is not None:
@@ -389,7 +414,7 @@ class OperatorStage:
             early = self._early
             self._early = Flushed()
             flushed.changes = list(dict(early.changes + flushed.changes).items())
-            latest = {row[0]: row for row in early.changelog + flushed.changelog}
+            latest = {row[CHANGELOG_KEY]: row for row in early.changelog + flushed.changelog}
             flushed.changelog = list(latest.values())
         if flushed.changes:
             self._row_bytes = self.operator.row_bytes(flushed.changes)

@@ -18,7 +18,16 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, Final
 
-from flowlog.streams.operators.rows import Record
+from flowlog.streams.operators.rows import (
+    ROW_HEADERS,
+    ROW_KEY,
+    ROW_MESSAGE,
+    ROW_STREAM_TIME,
+    ROW_TIMESTAMP,
+    ROW_VALUE,
+    Record,
+    with_value,
+)
 from flowlog.streams.operators.steps.key_timers import DueTimer, KeyTimers
 from flowlog.streams.operators.steps.stateful_step import StatefulStep
 from flowlog.streams.operators.steps.timers import Fired, TimerCause
@@ -71,7 +80,7 @@ class StateCalls(CallQueue):
     def add(self, rows: Iterable[Record], now_ms: int) -> None:
         """Queue a batch of records with keys."""
         self._maybe_start_again()
-        rows = [(row[0], (row[1],), *row[2:]) for row in rows]
+        rows = [with_value(row, (row[ROW_VALUE],)) for row in rows]
         if self._timers is None:
             self._start(self._add(rows, now_ms + self._delay_ms))
             return
@@ -126,7 +135,7 @@ class StateCalls(CallQueue):
         """Remove records, and free their keys. No other record of those keys may wait."""
         super().drop(records)
         for record in records:
-            self._turns.pop(record.row[0], None)
+            self._turns.pop(record.row[ROW_KEY], None)
         self._free_keys = deque(key for key in self._free_keys if key in self._turns)
 
     # Turns
@@ -141,7 +150,7 @@ class StateCalls(CallQueue):
 
     def _start(self, records: Sequence[OpenRecord]) -> None:
         for record in records:
-            key = record.row[0]
+            key = record.row[ROW_KEY]
             if key not in self._turns:
                 self._turns[key] = deque()
                 self._free_keys.append(key)
@@ -170,7 +179,7 @@ class StateCalls(CallQueue):
                 return True
             key, at_ms = due
             self._woken_ms = max(self._woken_ms, at_ms - 1)
-            if key not in self._turns or self._turns[key][-1].row[4] < at_ms:
+            if key not in self._turns or self._turns[key][-1].row[ROW_STREAM_TIME] < at_ms:
                 self._add_turn(key, now_ms)
         return False
 
@@ -203,8 +212,8 @@ class StateCalls(CallQueue):
     def _due_timer(self, key: bytes, turns: deque[OpenRecord]) -> DueTimer | None:
         """The next timer to fire in the first of a key's turns."""
         turn = turns[0]
-        timestamp_ms = turn.row[2]
-        now_ms = turn.row[4]
+        timestamp_ms = turn.row[ROW_TIMESTAMP]
+        now_ms = turn.row[ROW_STREAM_TIME]
         if self._wall_timers and (timer := self._wall_timers.first_of(key, turn.wall_ms)):
             return timer.firing_at(turn.wall_ms)
         if self._timers is None:
@@ -269,7 +278,7 @@ class StateCalls(CallQueue):
             record.is_called = True
         else:
             item.timer.end(item.key)
-        headers = None if item.timer else record.row[5]
+        headers = None if item.timer else record.row[ROW_HEADERS]
         rest = item.timestamp_ms, item.message, item.stream_time_ms, headers
         if isinstance(call.result, BaseException):
             self._fail(call.result, (item.key, item.values, *rest), item.number)
@@ -308,9 +317,9 @@ class StateCallStage(OperatorStage):
         super().process(stream_time_ms)
 
     def _feed(self, rows: list[Any], side: int) -> None:
-        keyed = [row for row in rows if row[0] is not None]
+        keyed = [row for row in rows if row[ROW_KEY] is not None]
         if len(keyed) < len(rows):
-            cause = next(row[3] for row in rows if row[0] is None)
+            cause = next(row[ROW_MESSAGE] for row in rows if row[ROW_KEY] is None)
             self._drops.in_operator(self.node, len(rows) - len(keyed), cause)
         rows.clear()  # A test may go on behind a record that fails.
         self.calls.add(keyed, self.now_ms)

@@ -11,9 +11,18 @@ from msgspec import UNSET
 
 from flowlog import tracing
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.operators.rows import OnFailure, Record, Row
+from flowlog.streams.operators.rows import (
+    ROW_HEADERS,
+    ROW_KEY,
+    ROW_MESSAGE,
+    ROW_TIMESTAMP,
+    ROW_VALUE,
+    OnFailure,
+    Record,
+    Row,
+)
 from flowlog.streams.partitioner import partition_of
-from flowlog.streams.ports import OutRow, Refused
+from flowlog.streams.ports import OUT_KEY, OUT_VALUE, OutRow, Refused
 from flowlog.streams.records import Headers, Tombstone
 from flowlog.streams.runtime.results.counters import Tally
 from flowlog.streams.runtime.results.failures import Failures
@@ -115,7 +124,9 @@ class StepWriter:
         return append if topic.partitioner is None else partial(self._append_partitioned, topic)
 
     def _append_partitioned(self, topic: Topic[Any, Any], row: OutRow) -> None:
-        partition = topic.choose_partition(row[0], row[1], self._partition_counts[topic.name])
+        partition = topic.choose_partition(
+            row[OUT_KEY], row[OUT_VALUE], self._partition_counts[topic.name]
+        )
         self.outputs.append_at(topic.name, partition, row)
 
     def _warn_of_own_topic(self, topic: str, step: str) -> None:
@@ -133,8 +144,9 @@ class StepWriter:
         serde = node.parents[0].value_serde if len(node.parents) == 1 else None
 
         def fail(error: Exception, row: Row | Record) -> None:
-            given = Given(row[0], row[1], row[2], row[5] if len(row) > 5 else UNSET)
-            self.failures.handle(error, node, row[3], row, serde, given)
+            headers = row[ROW_HEADERS] if len(row) > ROW_HEADERS else UNSET
+            given = Given(row[ROW_KEY], row[ROW_VALUE], row[ROW_TIMESTAMP], headers)
+            self.failures.handle(error, node, row[ROW_MESSAGE], row, serde, given)
 
         return fail
 

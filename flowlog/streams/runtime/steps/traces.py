@@ -22,6 +22,7 @@ from opentelemetry.context import Context
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode, Tracer
 
 from flowlog.streams.functions.signatures import Form
+from flowlog.streams.operators.rows import ROW_KEY, ROW_MESSAGE
 from flowlog.streams.progress.marks import HEADER
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.topology.graph.nodes import Node
@@ -136,7 +137,9 @@ class TaskTraces:
     def _run_rows(self, run: Run, origin: Node, rows: Sequence[Any]) -> None:
         for row in rows:
             with _attached(
-                self.context_of(origin, row[0], row[3] if origin.emits_results else None)
+                self.context_of(
+                    origin, row[ROW_KEY], row[ROW_MESSAGE] if origin.emits_results else None
+                )
             ):
                 if origin.record_function is not None:  # Its call had a span.
                     run((row,))
@@ -145,7 +148,7 @@ class TaskTraces:
                     run((row,))
 
     def _gather(self, step: Node, append: Callable[[Any], None], row: Any) -> None:
-        self._of_keys[step.name, row[0]] = context.get_current()
+        self._of_keys[step.name, row[ROW_KEY]] = context.get_current()
         append(row)
 
     # Calls

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Any, get_origin
 
 from flowlog.streams.operators.changing_rows.row_changes import (
+    CHANGE_IDENTITY,
     CHANGES,
     NO_KEY,
     RowChange,
@@ -56,7 +57,7 @@ def row_keys(step: Node, given: Given, message: Any) -> tuple[tuple[str, bytes],
     with suppress(Exception):  # The row may have failed because it cannot be read.
         if step.takes_changes:
             rows = step if step.rows and step.rows.pair_serde else step.parents[0]
-            return tuple(_keys_in(_change(given, message)[2], rows))
+            return tuple(_keys_in(_change(given, message)[CHANGE_IDENTITY], rows))
     return ()
 
 

@@ -186,11 +186,11 @@ class DirectInput(ClusterInput):
         if not parts:
             return []
         entries = self._coordinator.stable_offsets(parts, timeout_s=self._committed_timeout_s)
-        self._commits.update((entry[:2], entry) for entry in entries)
+        self._commits.update(((entry.topic, entry.partition), entry) for entry in entries)
         return [
-            Committed(*entry[:4])
+            Committed(entry.topic, entry.partition, entry.offset, entry.metadata)
             if entry.offset >= 0
-            else Committed(*entry[:2], OFFSET_UNKNOWN, None)
+            else Committed(entry.topic, entry.partition, OFFSET_UNKNOWN, None)
             for entry in entries
         ]
 

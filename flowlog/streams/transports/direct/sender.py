@@ -21,7 +21,14 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.direct.brokers import Brokers
-from flowlog.client.direct.offset_commit import Membership, Offsets, commit_offsets, split_commit
+from flowlog.client.direct.offset_commit import (
+    MEMBERSHIP_EPOCH,
+    MEMBERSHIP_MEMBER_ID,
+    Membership,
+    Offsets,
+    commit_offsets,
+    split_commit,
+)
 from flowlog.client.direct.producer import DeliveryError, Producer, missing_partition
 from flowlog.client.direct.transaction import CommitInDoubtError, TransactionalProducer
 from flowlog.client.errors import (
@@ -327,7 +334,11 @@ class DirectSender:
         self._throttle.wait()
         membership = member.membership
         while True:
-            if membership is None or not membership[1] or membership[2] < 0:
+            if (
+                membership is None
+                or not membership[MEMBERSHIP_MEMBER_ID]
+                or membership[MEMBERSHIP_EPOCH] < 0
+            ):
                 # A broker takes a commit without a member from anybody.
                 raise refusal(
                     ErrorCode.unknown_member_id, "commit", "the worker is not in its group"
@@ -342,7 +353,11 @@ class DirectSender:
                     raise
                 stale = membership
                 membership = member.current_membership()
-                if membership is None or membership[1] != stale[1] or membership[2] <= stale[2]:
+                if (
+                    membership is None
+                    or membership[MEMBERSHIP_MEMBER_ID] != stale[MEMBERSHIP_MEMBER_ID]
+                    or membership[MEMBERSHIP_EPOCH] <= stale[MEMBERSHIP_EPOCH]
+                ):
                     raise
 
     def _send_offsets(self, offsets: Offsets, membership: Membership, give_up: GiveUp) -> bool:

@@ -7,11 +7,11 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from flowlog.client.direct.producer import Producer
+from flowlog.client.direct.producer import BODY_RECORDS, Producer
 from flowlog.records.batch import HEADER_BYTES
 from flowlog.records.native import codec
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.ports import Refused, SignedRows
+from flowlog.streams.ports import OUT_KEY, Refused, SignedRows
 
 
 class TopicBatches:
@@ -54,7 +54,7 @@ class TopicBatches:
         may_have_giant = self._batcher.size_bytes - before_bytes > self._body_bytes_max
         has_giant = False
         for body in self._batcher.take(may_have_giant):
-            if len(body[4]) > self._body_bytes_max:  # It is one row.
+            if len(body[BODY_RECORDS]) > self._body_bytes_max:  # It is one row.
                 has_giant = True
             else:
                 self._producer.add(self._topic, body)
@@ -72,7 +72,7 @@ class TopicBatches:
         for row in rows:
             batcher.add([row], 0, 0)
             if (size_bytes := batcher.size_bytes) > self._body_bytes_max:
-                key = row[0].encode() if isinstance(row[0], str) else row[0]
+                key = row[OUT_KEY].encode() if isinstance(row[OUT_KEY], str) else row[OUT_KEY]
                 error: Exception = RecordTooLargeError(self._topic, HEADER_BYTES + size_bytes, key)
                 refused.append((error, row))
             batcher.take(True)

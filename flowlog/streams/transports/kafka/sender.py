@@ -32,6 +32,8 @@ from flowlog.client.settings import ClientSettings, new_client
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.ports import (
     BY_KEY,
+    OUT_KEY,
+    OUT_VALUE,
     CommitRefusedError,
     Committed,
     GiveUp,
@@ -311,7 +313,7 @@ class KafkaSender:
         problem = error.args[0] if error.args else None
         name = getattr(problem, "name", str)()
         if name == "MSG_SIZE_TOO_LARGE":
-            return RecordTooLargeError(topic, len(row[1] or b""), row[0])
+            return RecordTooLargeError(topic, len(row[OUT_VALUE] or b""), row[OUT_KEY])
         if name == "TOPIC_AUTHORIZATION_FAILED":
             text = f"record for {topic} refused: {error.args[0].str()}"
             raise SendError(text, is_denial=True) from None

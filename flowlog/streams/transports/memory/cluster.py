@@ -10,7 +10,7 @@ from typing import Final
 
 from flowlog.client.errors import topic_not_found
 from flowlog.streams.partitioner import partition_of
-from flowlog.streams.ports import BY_KEY, Committed, OutRow, Replicas, TopicPart
+from flowlog.streams.ports import BY_KEY, OUT_KEY, Committed, OutRow, Replicas, TopicPart
 
 from .group import Group
 from .log import Log, Message, Transaction
@@ -126,7 +126,7 @@ class MemoryCluster:
     ) -> Message:
         """Append a record."""
         if partition == BY_KEY and topic in self.topics:
-            partition = self._choose(row[0], len(self.topics[topic]))
+            partition = self._choose(row[OUT_KEY], len(self.topics[topic]))
         self.change_count += 1
         offset = self.log(topic, partition).append(row, transaction, writer)
         return Message(topic, partition, offset, row)

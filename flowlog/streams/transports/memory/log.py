@@ -5,9 +5,21 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from flowlog.streams.ports import Committed, OutRow
+from flowlog.streams.ports import (
+    OUT_HEADERS,
+    OUT_KEY,
+    OUT_MESSAGE,
+    OUT_TIMESTAMP,
+    OUT_VALUE,
+    Committed,
+    OutRow,
+)
 
 CREATE_TIME: Final = 1
+
+# The fields of a log's entry.
+_ROW: Final = 0
+_TRANSACTION: Final = 1
 
 
 class Message:
@@ -31,19 +43,19 @@ class Message:
         return self._offset
 
     def key(self) -> bytes | None:
-        return self._row[0]
+        return self._row[OUT_KEY]
 
     def value(self) -> bytes | None:
-        return self._row[1]
+        return self._row[OUT_VALUE]
 
     def set_value(self, value: bytes) -> None:
-        self._row = (self._row[0], value, *self._row[2:])
+        self._row = (self._row[OUT_KEY], value, *self._row[OUT_TIMESTAMP:])
 
     def timestamp(self) -> tuple[int, int]:
-        return CREATE_TIME, self._row[2]
+        return CREATE_TIME, self._row[OUT_TIMESTAMP]
 
     def headers(self) -> list[tuple[str, bytes | None]] | None:
-        return list(self._row[3]) if self._row[3] else None
+        return list(self._row[OUT_HEADERS]) if self._row[OUT_HEADERS] else None
 
 
 @dataclass(slots=True, eq=False)
@@ -92,7 +104,7 @@ class Log:
             self._open[transaction] = offset
             transaction.logs[self] = None
         self.writers.add(writer)
-        self._entries.append(((*row[:4], None), transaction))
+        self._entries.append(((*row[:OUT_MESSAGE], None), transaction))
         return offset
 
     def end(self, transaction: Transaction) -> None:
@@ -106,7 +118,8 @@ class Log:
         copy.start_offset = self.start_offset
         copy.writers = set(self.writers)
         copy._entries = [
-            None if entry and entry[1] in self._open else entry for entry in self._entries
+            None if entry and entry[_TRANSACTION] in self._open else entry
+            for entry in self._entries
         ]
         copy.compacted = set(self.compacted)
         copy._entries += [None] * len(self._open)
@@ -129,9 +142,11 @@ class Log:
         stable_offset = self.stable_offset
         while offset < stable_offset:
             entry = self._entries[offset]
-            if entry is not None and (entry[1] is None or not entry[1].is_aborted):
+            if entry is not None and (
+                entry[_TRANSACTION] is None or not entry[_TRANSACTION].is_aborted
+            ):
                 if len(messages) == limit:
                     break
-                messages.append(Message(self.topic, self.partition, offset, entry[0]))
+                messages.append(Message(self.topic, self.partition, offset, entry[_ROW]))
             offset += 1
         return messages, offset

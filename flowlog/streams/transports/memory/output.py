@@ -5,7 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.ports import BY_KEY, CommitRefusedError, Committed, GiveUp, OutRow, Refused
+from flowlog.streams.ports import (
+    BY_KEY,
+    OUT_KEY,
+    OUT_VALUE,
+    CommitRefusedError,
+    Committed,
+    GiveUp,
+    OutRow,
+    Refused,
+)
 from flowlog.streams.state.entry import ChangelogRow
 
 from .cluster import RECORD_BYTES_MAX, TRANSACTION_TIMEOUT_S, MemoryCluster
@@ -172,9 +181,9 @@ def _by_size(
     refused: list[Refused] = []
     bytes_max = int(cluster.settings.get(topic, {}).get("max.message.bytes", RECORD_BYTES_MAX))
     for row in rows:
-        size_bytes = len(row[0] or b"") + len(row[1] or b"")
+        size_bytes = len(row[OUT_KEY] or b"") + len(row[OUT_VALUE] or b"")
         if size_bytes > bytes_max:
-            refused.append((RecordTooLargeError(topic, size_bytes, row[0]), row))
+            refused.append((RecordTooLargeError(topic, size_bytes, row[OUT_KEY]), row))
         else:
             accepted.append(row)
     return accepted, refused

@@ -19,7 +19,7 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.control.resources.changelog_reading import row_batches
 from flowlog.streams.operators.event_sourcing.decider import moved_snapshot
 from flowlog.streams.partitioner import KeyPartitioner, partitions_by
-from flowlog.streams.ports import Admin, AdminTransaction, OutRow
+from flowlog.streams.ports import OUT_KEY, OUT_TIMESTAMP, Admin, AdminTransaction, OutRow
 from flowlog.streams.records import Headers
 from flowlog.streams.state.layout import PARTITION, Packing
 from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, encode_inputs
@@ -93,7 +93,9 @@ def split_partition(
                 ids = Partition(topology.changelog_of(node.side_stores[0]), number)
                 rows = list(_moved_snapshots(transaction, rows, part.number, ids))
             transaction.write(Partition(part.topic, number), *rows)
-            transaction.write(part, *[(row[0], None, row[2], mark, None) for row in rows])
+            transaction.write(
+                part, *[(row[OUT_KEY], None, row[OUT_TIMESTAMP], mark, None) for row in rows]
+            )
         on_batch(read_count)
 
 

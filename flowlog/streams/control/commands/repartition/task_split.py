@@ -94,7 +94,7 @@ class TaskSplit:
                     value = (message.value() or b"") + signature(carried_writer(writer))
                 row = message.key(), value, message.timestamp()[1], message.headers(), None
                 self._transaction.write(
-                    Partition(part.topic, self._place(row[0], self._new_count)), row
+                    Partition(part.topic, self._place(message.key(), self._new_count)), row
                 )
             self._on_batch(0)
 

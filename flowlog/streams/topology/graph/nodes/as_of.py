@@ -14,7 +14,7 @@ from flowlog.streams.operators.joins.table_join import joined_row
 from flowlog.streams.operators.operator import Operator, Table
 from flowlog.streams.operators.ordering.latest_table import LatestTable
 from flowlog.streams.operators.ordering.sorter import Rank
-from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.rows import ROW_KEY, ROW_MESSAGE, ROW_TIMESTAMP, Row
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.topology.graph import wiring
@@ -126,7 +126,7 @@ AddRow = Callable[[bytes, int, bytes | None], None]
 def _records(encode: Callable[[Any], bytes], add: AddRow, rows: Iterable[Row]) -> Iterator[Row]:
     """Each record of a table of latest values is a version, in whatever order the records come."""
     for row in rows:
-        key, value, timestamp_ms = row[:3]
+        key, value, timestamp_ms = row[:ROW_MESSAGE]
         try:
             encoded = None if value is None else encode(value)
         except Exception:
@@ -166,6 +166,6 @@ def _states(
 ) -> Iterator[Row]:
     for row in rows:
         yield row
-        if (key := row[0]) is not None:
+        if (key := row[ROW_KEY]) is not None:
             value = fold.value_of(key)[0]
-            add(key, row[2], None if value is None else encode(value))
+            add(key, row[ROW_TIMESTAMP], None if value is None else encode(value))

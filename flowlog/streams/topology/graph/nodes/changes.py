@@ -24,6 +24,10 @@ from flowlog.streams.operators.changing_rows.native_changers import (
     picking,
 )
 from flowlog.streams.operators.changing_rows.row_changes import (
+    CHANGE_COUNT,
+    CHANGE_IDENTITY,
+    CHANGE_NEW,
+    CHANGE_OLD,
     CHANGES,
     NO_KEY,
     Changer,
@@ -182,13 +186,15 @@ class RowKeyNode(ChangeStepNode):
             return lambda _, change: _by_identity(of_identity, change)
         assert self.key_serde is not None, self.name
         if self.key_of is None and self.keeps_keyless and not self.has_sql_nulls:
-            return lambda key, change: ((key or NO_KEY + change[2], change),)
+            return lambda key, change: ((key or NO_KEY + change[CHANGE_IDENTITY], change),)
         if self.key_of is None and not self.has_sql_nulls:
-            return lambda key, change: () if change[0] is change[1] is None else ((key, change),)
+            return lambda key, change: (
+                () if change[CHANGE_OLD] is change[CHANGE_NEW] is None else ((key, change),)
+            )
         if self.key_of is None:
             spell = _respeller(self.key_serde)
             return lambda key, change: (
-                () if change[0] is change[1] is None else ((spell(key), change),)
+                () if change[CHANGE_OLD] is change[CHANGE_NEW] is None else ((spell(key), change),)
             )
         key_of = self.repeatable(self.key_of)
         encode = self.key_serde.encode
@@ -209,11 +215,12 @@ class RowKeyNode(ChangeStepNode):
                 yield key + identity if key is NO_KEY else key, (old, new, identity, count)
 
         def rekey(_key: Any, change: RowChange) -> Iterable[tuple[Any, RowChange]]:
-            if change[0] is not None or change[1] is None:
+            old, new, identity, _ = change
+            if old is not None or new is None:
                 return move(change)
-            if (key := group_of(change[1])) is None:  # Most changes only add a row.
+            if (key := group_of(new)) is None:  # Most changes only add a row.
                 return ()
-            return ((key + change[2] if key is NO_KEY else key, change),)
+            return ((key + identity if key is NO_KEY else key, change),)
 
         if self.key_columns is None or not self.is_generated:
             return rekey
@@ -250,9 +257,9 @@ def _by_identity(
     key_of: Callable[[bytes], bytes], change: RowChange
 ) -> Iterable[tuple[bytes, RowChange]]:
     try:
-        return ((key_of(change[2]), change),)
+        return ((key_of(change[CHANGE_IDENTITY]), change),)
     except Exception:
-        if change[1] is None:
+        if change[CHANGE_NEW] is None:
             return ()  # It was reported when it was new.
         raise
 
@@ -336,7 +343,16 @@ class RowMapNode(ChangeStepNode):
         assert isinstance(parent, ChangesNode), parent.name
         if self.function is None:
             tag = pack(self.tag)
-            return lambda key, change: ((key, (*change[:2], tag + change[2], change[3])),)
+            return lambda key, change: (
+                (
+                    key,
+                    (
+                        *change[:CHANGE_IDENTITY],
+                        tag + change[CHANGE_IDENTITY],
+                        change[CHANGE_COUNT],
+                    ),
+                ),
+            )
         reads_old = self.reads_old_rows
         decode = parent.decoder()
         function = self.repeatable(self.function) if reads_old else self.function
@@ -421,7 +437,9 @@ class AddedRowsNode(ChangeStepNode):
 
     def changer(self) -> Changer:
         decode = self.row_serde.decode
-        return lambda _, change: ((None, decode(change[1])) for _ in range(change[3]))
+        return lambda _, change: (
+            (None, decode(change[CHANGE_NEW])) for _ in range(change[CHANGE_COUNT])
+        )
 
 
 @dataclass(eq=False, kw_only=True)

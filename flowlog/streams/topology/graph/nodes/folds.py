@@ -38,6 +38,7 @@ from flowlog.streams.operators.windows.windowed import WindowedFold
 from flowlog.streams.records import TIMESTAMP_MAX_MS, Tombstone
 from flowlog.streams.serdes.serde import INT, Serde
 from flowlog.streams.serdes.stand_ins import are_immutable
+from flowlog.streams.state.entry import UPDATE_ENCODED, UPDATE_OLD_ENCODED
 from flowlog.streams.state.layout import StoreLayout, row_per_key
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.graph import wiring
@@ -590,10 +591,16 @@ def _without_shapes(
     """
 
     def emit(updates: Results) -> None:
-        both = chain(map(itemgetter(3), updates), map(itemgetter(4), updates))
+        both = chain(
+            map(itemgetter(UPDATE_ENCODED), updates), map(itemgetter(UPDATE_OLD_ENCODED), updates)
+        )
         if any(map(contains, filter(None, both), repeat(0))):
             updates = [
-                (*row[:3], *(state and plain_json(state) for state in row[3:])) for row in updates
+                (
+                    *row[:UPDATE_ENCODED],
+                    *(state and plain_json(state) for state in row[UPDATE_ENCODED:]),
+                )
+                for row in updates
             ]
         then(updates)
 

@@ -14,6 +14,7 @@ from flowlog.streams.aggregates.sequences import with_peers
 from flowlog.streams.operators.operator import Table
 from flowlog.streams.operators.ordering.latest_table import LatestTable
 from flowlog.streams.operators.ordering.sorter import SORTER_LAYOUT, Rank, Sorter, rank_by
+from flowlog.streams.operators.rows import ROW_VALUE, with_value
 from flowlog.streams.operators.steps.stateful_step import StatefulStep
 from flowlog.streams.operators.tables.source_table import SourceTable
 from flowlog.streams.serdes.serde import Serde
@@ -121,7 +122,7 @@ class SequenceNode(StatefulNode):
             return super().build(context)
 
         def fail(error: Exception, row: Any) -> None:
-            context.on_failure(error, (row[0], row[1][0], *row[2:]))
+            context.on_failure(error, with_value(row, row[ROW_VALUE][0]))
 
         step = super().build(replace(context, on_failure=fail))
         step.watchers[self.name] = with_peers
