@@ -88,7 +88,9 @@ class Listener:
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
         failed: OSError | None = None
-        for family, address in dict.fromkeys((row[0], row[4]) for row in found):
+        for family, address in dict.fromkeys(
+            (family, address) for family, _, _, _, address in found
+        ):
             try:
                 self._sockets.append(_bound(family, address))
             except OSError as error:
@@ -192,7 +194,8 @@ class Listener:
         now_s = time.monotonic()
         if now_s >= self._next_line_s:
             logger.warning("no room for %d connections: %s", self._refused_count, reason)
-            self._refused_count, self._next_line_s = 0, now_s + LINE_EVERY_SECONDS
+            self._refused_count = 0
+            self._next_line_s = now_s + LINE_EVERY_SECONDS
 
 
 def _bound(family: int, address: tuple[object, ...]) -> socket.socket:

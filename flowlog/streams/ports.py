@@ -38,6 +38,13 @@ OutRow = tuple[bytes | None, bytes | None, int, "Headers | None", Any]
 """Key, value, timestamp in ms, headers, and the message that it came from (None: a table's row; or
 a `SentBy`)."""
 
+OUT_KEY: Final = 0
+OUT_VALUE: Final = 1
+OUT_TIMESTAMP: Final = 2
+OUT_HEADERS: Final = 3
+OUT_MESSAGE: Final = 4
+
+
 Refused = tuple[Exception, OutRow]
 """A row that cannot be written (too large, for example), and the reason."""
 
@@ -87,7 +94,8 @@ class GroupTerms:
 
     @classmethod
     def of(cls, topology: Topology) -> GroupTerms:
-        tables, topics = topology.table_topics(), topology.source_topics()
+        tables = topology.table_topics()
+        topics = topology.source_topics()
         from_start = {*tables, *topology.matched_counts()}
         of_views = [part.topics[0] for part in topology.sub_topologies if part.channels]
         together = topology.topic_sets()
@@ -263,7 +271,8 @@ class SignedRows(Sequence[OutRow]):
     """
 
     def __init__(self, unsigned: Sequence[OutRow], signature: bytes) -> None:
-        self.unsigned, self.signature = unsigned, signature
+        self.unsigned = unsigned
+        self.signature = signature
 
     def __len__(self) -> int:
         return len(self.unsigned)

@@ -15,7 +15,19 @@ from typing import Any, Final, Literal, Self
 
 from .expressions import Column, Expr, SortKey, SqlValueError, constant, is_constant, value_of
 from .sources import Source
-from .terms import Namer, Output, Ref, by_ref, conjuncts, inlined, is_call, or_null, ref, refs
+from .terms import (
+    OUTPUT_COLUMN,
+    Namer,
+    Output,
+    Ref,
+    by_ref,
+    conjuncts,
+    inlined,
+    is_call,
+    or_null,
+    ref,
+    refs,
+)
 
 Show = Callable[[Expr], str]
 Key = tuple[Ref, ...]
@@ -286,7 +298,8 @@ class Aggregate(Unary):
 
     def line(self, show: Show) -> str:
         groups = (
-            _listed([group], show) + " or null" * group[0].type.nullable for group in self.groups
+            _listed([group], show) + " or null" * group[OUTPUT_COLUMN].type.nullable
+            for group in self.groups
         )
         return f"group by ({', '.join(groups)}) with ({_listed(self.aggregates, show)})"
 
@@ -374,7 +387,8 @@ class Join(Plan):
 
     @cached_property
     def most_rows(self) -> float:
-        left, right = self.left.most_rows, self.right.most_rows
+        left = self.left.most_rows
+        right = self.right.most_rows
         if not self.has_pairs:
             return left
         return max(left * right, left + right) if self.how == "outer" else left * right
@@ -382,7 +396,8 @@ class Join(Plan):
     def _matches_one_row(self, side: int) -> bool:
         if self.equal == ONE_KEY:
             return self.inputs[side].most_rows == 1
-        key, values = self.inputs[side].key, (_compared(pair[side]) for pair in self.equal)
+        key = self.inputs[side].key
+        values = (_compared(pair[side]) for pair in self.equal)
         return key is not None and {
             ref(value) for value in values if isinstance(value, Column)
         } >= {*key}

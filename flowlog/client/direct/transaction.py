@@ -27,7 +27,14 @@ from flowlog.wire import messages
 from .brokers import GROUP, TRANSACTION, Brokers, CoordinatorOf
 from .call import Call
 from .connection import Range
-from .offset_commit import Membership, Offsets, commit_check, rows_by_topic, split_commit
+from .offset_commit import (
+    MEMBERSHIP_GROUP,
+    Membership,
+    Offsets,
+    commit_check,
+    rows_by_topic,
+    split_commit,
+)
 from .producer import DeliveryError, GiveUp, Producer
 from .rows import checking, raise_worst, topic_rows
 
@@ -58,7 +65,8 @@ class TransactionalProducer(Producer):
         self.protocol_version = 1
         self.is_open = False
         """Whether the coordinator may have an open transaction."""
-        self._timeout_ms, self._target = timeout_ms, CoordinatorOf(TRANSACTION, transactional_id)
+        self._timeout_ms = timeout_ms
+        self._target = CoordinatorOf(TRANSACTION, transactional_id)
         self._permission = Permission("Write", "transactional-id", transactional_id)
         self._added: set[TopicPart] = set()
         self._adding: list[TopicPart] = []
@@ -87,7 +95,7 @@ class TransactionalProducer(Producer):
 
     def send_offsets(self, offsets: Offsets, member: Membership, give_up: GiveUp) -> bool:
         """Add offsets to the transaction. Returns and raises as `initialize`; it may be repeated."""
-        group = member[0]
+        group = member[MEMBERSHIP_GROUP]
         self.is_open = True
         if self.protocol_version < 2:
             adding = messages.add_offsets_to_txn.AddOffsetsToTxnRequest(
@@ -130,7 +138,8 @@ class TransactionalProducer(Producer):
             return True
         request = messages.end_txn.EndTxnRequest(committed=True, **self._identity())
         versions = (5, 5) if self.protocol_version >= 2 else (0, 4)
-        call, response = self._to_coordinator(request, versions, "commit"), None
+        call = self._to_coordinator(request, versions, "commit")
+        response = None
         try:
             response = self.complete(call, give_up)
         except ClientError as error:

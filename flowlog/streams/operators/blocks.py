@@ -25,7 +25,7 @@ from flowlog.streams.windows.kinds import SessionWindow, TumblingWindow, WindowK
 
 from .column_batch import ColumnBatch
 from .group_fold import GroupFold
-from .rows import Row
+from .rows import ROW_VALUE, Row
 
 BLOCK_HEADER: Final = "flowlog.block"
 STATE_BYTES_MAX: Final = 16_384
@@ -75,7 +75,7 @@ def taking_blocks(
 
 def record_count(rows: Iterable[Row]) -> int:
     """How many records the rows stand for."""
-    return sum(row[1].count if type(row[1]) is Block else 1 for row in rows)
+    return sum(row[ROW_VALUE].count if type(row[ROW_VALUE]) is Block else 1 for row in rows)
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,13 +112,15 @@ class Combiner:
             or min(batch.times) < self.earliest_ms
         ):
             return None
-        window, all_indexes = self.window, range(len(batch))
+        window = self.window
+        all_indexes = range(len(batch))
         may_be_late = window is not None
         if isinstance(window, SessionWindow):
             # Records within one gap share a session, which the earliest begins and the block ends.
             if max(map(sub, batch.clocks, batch.times)) > window.grace_ms:
                 return None
-            window, may_be_late = TumblingWindow(window.gap_ms, window.grace_ms), False
+            window = TumblingWindow(window.gap_ms, window.grace_ms)
+            may_be_late = False
             groups, _ = batch.groups(window, all_indexes, batch.times)
             batch = batch.without(indexes[times.index(min(times))] for *_, indexes, times in groups)
         groups, rest = batch.groups(window, all_indexes, batch.times, *self.fold.columns(batch))

@@ -102,8 +102,10 @@ class StreamTime:
         self.now_ms = now_ms
         self.is_hurried = False
         """Whether it passes silent partitions without the allowances for a load that begins."""
-        self._writers, self._clocks = writers, clocks
-        self._processed_at, self._timing = processed_at, timing
+        self._writers = writers
+        self._clocks = clocks
+        self._processed_at = processed_at
+        self._timing = timing
         self._passable_at = passable_at
         self._backdated = {
             topic: backdating for topic, backdating in backdated.items() if topic in writers
@@ -217,7 +219,8 @@ class StreamTime:
         return max(written_s + min(timing.wake_s, timing.wait_s), self._resumed_s + timing.wait_s)
 
     def _note_latest(self, written_s: float) -> None:
-        history, latest_ms = self._history, self.latest_ms
+        history = self._history
+        latest_ms = self.latest_ms
         if history and latest_ms <= history[-1].latest_ms:
             return
         if history and written_s <= history[-1].written_s:

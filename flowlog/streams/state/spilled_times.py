@@ -23,6 +23,9 @@ _WRITTEN_ROWS: Final = 5_000
 Timed = tuple[int, bytes]
 """A time in ms, and a key."""
 
+TIMED_TIME: Final = 0
+TIMED_KEY: Final = 1
+
 
 def clear_spilled(store: Store, prefix: bytes = SPILLED) -> None:
     """Delete what an earlier operator has left."""
@@ -49,7 +52,8 @@ class SpilledTimes:
         self.last: Timed = (-_ZERO_MS, b"")
         """No entry is later."""
         self._has_last = False
-        self._store, self._prefix = store, SPILLED + name
+        self._store = store
+        self._prefix = SPILLED + name
         self._removed: set[Timed] = set()
         clear_spilled(store, self._prefix)
 
@@ -62,14 +66,17 @@ class SpilledTimes:
         """The time of the last entry; None if there are none."""
         if self.first is not None and not self._has_last:
             self.write()
-            begin, end = self._pack(self.first), self._pack(self.last) + b"\0"
+            begin = self._pack(self.first)
+            end = self._pack(self.last) + b"\0"
             with closing(self._store.snapshot()) as snapshot:
                 last_row = next(snapshot.scan_index(begin, end, is_descending=True), None)
             if last_row is None:
                 self.first = None
             else:
-                self.last, self._has_last = self._unpack(last_row[0]), True
-        return None if self.first is None else self.last[0]
+                last_key, _ = last_row
+                self.last = self._unpack(last_key)
+                self._has_last = True
+        return None if self.first is None else self.last[TIMED_TIME]
 
     def add(self, entries: Iterable[tuple[Timed, bytes]]) -> None:
         """Add entries, each with a value. It is faster if they are sorted."""
@@ -100,13 +107,15 @@ class SpilledTimes:
 
     def _added(self, entry: Timed) -> bytes:
         if self.first is None or entry >= self.last:
-            self.last, self._has_last = entry, True
+            self.last = entry
+            self._has_last = True
         if self.first is None or entry < self.first:
             self.first = entry
         return self._pack(entry)
 
     def _pack(self, entry: Timed) -> bytes:
-        return self._prefix + (entry[0] + _ZERO_MS).to_bytes(_TIME_BYTES) + entry[1]
+        time_ms, key = entry
+        return self._prefix + (time_ms + _ZERO_MS).to_bytes(_TIME_BYTES) + key
 
     def _unpack(self, key: bytes) -> Timed:
         key_at = len(self._prefix) + _TIME_BYTES

@@ -22,22 +22,23 @@ class StoredMessage(msgspec.Struct, array_like=True):
     @classmethod
     def of(cls, message: Any, *subclass_fields: Any) -> Self:
         """Copy a client's message."""
-        place, headers = (
-            (message.topic(), message.partition(), message.offset()),
-            list(message.headers() or ()),
-        )
+        place = (message.topic(), message.partition(), message.offset())
+        headers = list(message.headers() or ())
         return cls(
             place, message.key(), message.value(), message.timestamp(), headers, *subclass_fields
         )
 
     def topic(self) -> str:
-        return self.place[0]
+        topic, _, _ = self.place
+        return topic
 
     def partition(self) -> int:
-        return self.place[1]
+        _, partition, _ = self.place
+        return partition
 
     def offset(self) -> int:
-        return self.place[2]
+        _, _, offset = self.place
+        return offset
 
     def key(self) -> bytes | None:
         return self.key_bytes

@@ -221,7 +221,8 @@ class SubTopology:
 
         They may if they get no other rows, read no other table, and no other step reads theirs.
         """
-        after, others = {step}, [source.segment for source in self.entries]
+        after = {step}
+        others = [source.segment for source in self.entries]
         for stage in self.stages:
             if stage.segment is None:
                 continue
@@ -318,7 +319,9 @@ class _Index:
         self.readers: dict[str, SubTopology] = {}
         self.writers: dict[str, list[SubTopology]] = {}
         self.stores = [(sub, node) for sub in sub_topologies for node in sub.stores]
-        self.tables = {entry[1].name: entry for entry in reversed(self.stores) if entry[1].is_table}
+        self.tables = {
+            node.name: (sub, node) for sub, node in reversed(self.stores) if node.is_table
+        }
         self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
         self.gathered_tables = {node.held_table.name for _, node in self.stores if node.held_table}
         for sub in sub_topologies:
@@ -514,7 +517,7 @@ class Topology:
 
     def tables(self) -> Iterator[tuple[SubTopology, StoreNode]]:
         """The stores that can be queried."""
-        return (entry for entry in self.stores() if entry[1].is_table)
+        return ((sub, node) for sub, node in self.stores() if node.is_table)
 
     def store(self, name: str) -> tuple[SubTopology, StoreNode] | None:
         """The table of that name."""
@@ -645,7 +648,8 @@ class Topology:
 
     def is_in_loop(self, repartition_topic: str) -> bool:
         """Whether the topic's writers read results derived from its records."""
-        left, seen = [self.sub_topology_of(repartition_topic)], set[int]()
+        left = [self.sub_topology_of(repartition_topic)]
+        seen = set[int]()
         while left:
             sub_topology = left.pop()
             if sub_topology.number not in seen:

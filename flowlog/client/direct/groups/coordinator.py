@@ -21,7 +21,9 @@ class Coordinator:
 
     def __init__(self, brokers: Brokers, group: str, pump: Callable[[float], object]) -> None:
         """`pump`: waits up to so many seconds in `Brokers.pump`. It may raise to end a call."""
-        self._brokers, self._group, self._pump = brokers, group, pump
+        self._brokers = brokers
+        self._group = group
+        self._pump = pump
         self._attempt: Attempt | None = None
 
     def call(self, request: Any, versions: Range, check: Check | None, *, timeout_s: float) -> Any:
@@ -53,12 +55,13 @@ class Coordinator:
         """An entry for each partition. It waits for the transactions that hold one."""
         request = offsets_request(self._group, parts, is_stable=True)
         needs = Permission("Describe", "group", self._group), Permission("Describe", "topic")
-        check, end_s = checking("read the committed offsets", *needs), time.monotonic() + timeout_s
+        check = checking("read the committed offsets", *needs)
+        end_s = time.monotonic() + timeout_s
         while True:
             try:
                 left_s = max(RETRY_S, end_s - time.monotonic())
                 response = self.call(request, (7, 7), check, timeout_s=left_s)
-                found = {entry[:2]: entry for entry in entries_in(response)}
+                found = {(entry.topic, entry.partition): entry for entry in entries_in(response)}
                 if missing := set(parts) - found.keys():
                     raise ClientError(f"the committed offsets lack {min(missing)}", code=TIMED_OUT)
                 return [found[part] for part in parts]

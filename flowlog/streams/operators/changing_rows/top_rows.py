@@ -19,7 +19,7 @@ from flowlog.streams.state.index_values import descending, encode_value
 from flowlog.streams.state.store import Store
 
 from .row_changes import NO_ROW, Copies, NetChanges, pack, report_unknown_row
-from .sorted_rows import Counted, SortedRows, list_of
+from .sorted_rows import NAMED_NAME, Counted, SortedRows, list_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,9 +58,13 @@ class TopRows(SortedRows):
         its entry's name, for `ExpiredRows`. A row of an expired window is late: its rivals may be gone.
         """
         super().__init__(store, cache_entries, is_swept=retention_ms is not None)
-        self._name, self._order_of, self._rules = name, order_of, rules
-        self._only_grows, self._retention_ms = only_grows, retention_ms
-        self._on_failure, self._on_retraction = on_failure, on_retraction
+        self._name = name
+        self._order_of = order_of
+        self._rules = rules
+        self._only_grows = only_grows
+        self._retention_ms = retention_ms
+        self._on_failure = on_failure
+        self._on_retraction = on_retraction
         self._before: dict[bytes, list[Counted]] = {}
         """For each changed key, its first entries as of the last flush."""
         self._times: dict[bytes, int] = {}
@@ -95,7 +99,8 @@ class TopRows(SortedRows):
         for row_key in row_keys:
             prefix = list_of(key := leading_key(row_key))
             if key not in self._before:
-                self._before[key], self._times[key] = self._top(prefix), time_ms
+                self._before[key] = self._top(prefix)
+                self._times[key] = time_ms
             self.put(prefix, row_key[len(prefix) :], Counted(0, time_ms=time_ms), is_new=False)
         return True
 
@@ -112,11 +117,14 @@ class TopRows(SortedRows):
         for key, before in self._before.items():
             if (after := self._top(list_of(key))) == before:
                 continue
-            old, new, time_ms = self._shown(key, before), self._shown(key, after), self._times[key]
+            old = self._shown(key, before)
+            new = self._shown(key, after)
+            time_ms = self._times[key]
             for identity in dict.fromkeys(chain(old, new)):
                 both = old.get(identity, NO_ROW), new.get(identity, NO_ROW)
                 changes.note(key, identity, *both, time_ms)
-        self._before, self._times = {}, {}
+        self._before = {}
+        self._times = {}
         flushed = super().flush()
         flushed.updates = changes.take()
         return flushed
@@ -146,11 +154,11 @@ class TopRows(SortedRows):
     def _add_if_first(self, prefix: bytes, name: bytes, entry: Counted) -> None:
         first = self.first(prefix, self._rules.size)
         is_full = len(first) == self._rules.size
-        if is_full and name > first[-1][0]:
+        if is_full and name > first[-1][NAMED_NAME]:
             return
         had_count = self.add(prefix, name, entry.count, entry.time_ms, entry.row, entry.note)
         if is_full and not had_count:
-            self.put(prefix, first[-1][0], Counted(0, time_ms=entry.time_ms), is_new=False)
+            self.put(prefix, first[-1][NAMED_NAME], Counted(0, time_ms=entry.time_ms), is_new=False)
 
     def _top(self, prefix: bytes) -> list[Counted]:
         return [entry for _, entry in self.first(prefix, self._rules.size)]

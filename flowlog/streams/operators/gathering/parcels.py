@@ -20,6 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from flowlog.streams.log_positions import LogPosition
+from flowlog.streams.operators.rows import ROW_STREAM_TIME
 from flowlog.streams.records import Headers
 
 PART_BYTES: Final = 200_000
@@ -112,12 +113,13 @@ _unpack_rows: Final = msgspec.msgpack.Decoder(list[ParcelRow]).decode
 
 def pack_rows(rows: Iterable[tuple[Any, ...]]) -> msgspec.Raw:
     """Encode output rows, which begin with key, value, time and headers."""
-    return msgspec.Raw(pack([row[:4] for row in rows]))
+    return msgspec.Raw(pack([row[:ROW_STREAM_TIME] for row in rows]))
 
 
 def unpack_rows(load: Load, part_offset: int) -> list[ParcelRow]:
     """The rows of a load, as messages."""
-    rows, channel = _unpack_rows(load.rows), load.channel
+    rows = _unpack_rows(load.rows)
+    channel = load.channel
     for row in rows:
         row.channel = channel
         row.part_offset = part_offset
@@ -126,7 +128,8 @@ def unpack_rows(load: Load, part_offset: int) -> list[ParcelRow]:
 
 def split_load(load: Load, run_count: int) -> tuple[Load, Load]:
     """A load with the first so many runs, and one with the others."""
-    rows, runs = _unpack_raw_rows(load.rows), load.runs
+    rows = _unpack_raw_rows(load.rows)
+    runs = load.runs
     count = sum(run.row_count for run in runs[:run_count])
     first = replace(load, rows=msgspec.Raw(pack(rows[:count])), runs=runs[:run_count])
     return first, replace(load, rows=msgspec.Raw(pack(rows[count:])), runs=runs[run_count:])

@@ -28,14 +28,14 @@ from typing import Any, Final, NamedTuple
 from flowlog.records.native import codec
 from flowlog.streams.operators.fold import inlined
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.rows import LEFT, RIGHT, How, Joined, OnFailure, Row
+from flowlog.streams.operators.rows import LEFT, RIGHT, ROW_VALUE, How, Joined, OnFailure, Row
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import StandIn
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed
 from flowlog.streams.state.store import Change, Store
 
-from .hot_rows import TIME, Buffered, HotRows
+from .hot_rows import BUFFERED_TIMESTAMP, TIME, Buffered, HotRows
 from .join_buffer import JoinBuffer
 from .unmatched_rows import Unmatched, UnmatchedRows
 
@@ -163,18 +163,25 @@ class StreamJoin(Operator):
         is_left = side == LEFT
         join, pulse = inlined(self._join)
         encode = self._serdes[side].encode
-        decode, decode_other = self._readers[side], self._readers[other]
-        shares_own, shares_others = self._is_only_read[side], self._is_only_read[other]
+        decode = self._readers[side]
+        decode_other = self._readers[other]
+        shares_own = self._is_only_read[side]
+        shares_others = self._is_only_read[other]
         decoded: dict[int, Any] = {}
         before_ms, after_ms = self._reach[side]
-        late_ms, other_wait_ms = self._late_ms, self._wait_ms[other]
+        late_ms = self._late_ms
+        other_wait_ms = self._wait_ms[other]
         may_be_alone = self._may_be_alone[side]
-        alone, queue = self._queues[side].sequences, self._queues[side].heap
+        alone = self._queues[side].sequences
+        queue = self._queues[side].heap
         other_alone = self._queues[other].sequences
         recall = self._queues[other].recall if self._queues[other].spilled.first else None
-        own, others = self._buffers[side].tuples, self._buffers[other]
-        own_rows, add_new = own.by_key, own.new.append
-        rows_of, cold_until_ms = others.tuples.by_key.get, others.cold_until_ms
+        own = self._buffers[side].tuples
+        others = self._buffers[other]
+        own_rows = own.by_key
+        add_new = own.new.append
+        rows_of = others.tuples.by_key.get
+        cold_until_ms = others.cold_until_ms
         sequence = self._sequence
         partners: Sequence[Buffered]
         for row in rows:
@@ -187,10 +194,11 @@ class StreamJoin(Operator):
             ):
                 self.late.append(row)
                 continue
-            from_ms, to_ms = timestamp_ms - before_ms, timestamp_ms + after_ms
+            from_ms = timestamp_ms - before_ms
+            to_ms = timestamp_ms + after_ms
             if from_ms <= cold_until_ms:
                 partners = others.between(key, from_ms, to_ms)
-            elif (partners := rows_of(key, ())) and partners[0][0] < from_ms:
+            elif (partners := rows_of(key, ())) and partners[0][BUFFERED_TIMESTAMP] < from_ms:
                 first = bisect_left(partners, (from_ms,))
                 partners = partners[first : bisect_left(partners, (to_ms + 1,), first)]
             result_count = len(results)
@@ -230,7 +238,7 @@ class StreamJoin(Operator):
             add_new(buffered)
             if (key_rows := own_rows.get(key)) is None:
                 own_rows[key] = [buffered]
-            elif key_rows[-1][0] > timestamp_ms:
+            elif key_rows[-1][BUFFERED_TIMESTAMP] > timestamp_ms:
                 insort(key_rows, buffered, key=TIME)
             else:
                 key_rows.append(buffered)
@@ -334,7 +342,8 @@ class StreamJoin(Operator):
 
     def flush(self) -> Flushed:
         """What changed in the buffer since the last flush; results were emitted before."""
-        flushed, packs = Flushed(), self.may_use_new_layout
+        flushed = Flushed()
+        packs = self.may_use_new_layout
         for buffer, kept_rows in zip(self._buffers, self._packed_rows(), strict=True):
             buffer.flush(flushed, packs=packs, kept_rows=kept_rows, step_rows=self.step_rows)
         return flushed
@@ -361,7 +370,7 @@ class StreamJoin(Operator):
 
     def _process_null(self, side: int, row: Row, results: list[Joined]) -> None:
         """Treat a row without a key as unmatched at once, and drop a row without a value."""
-        if row[1] is not None and self._may_be_alone[side]:
+        if row[ROW_VALUE] is not None and self._may_be_alone[side]:
             self._emit_unmatched(side, row, results)
         else:
             self.dropped_count += 1
@@ -378,7 +387,8 @@ class StreamJoin(Operator):
     def _find_unmatched(self, stream_time_ms: int) -> None:
         """Fill the queues from the restored buffers."""
         for side, limit in enumerate(self._kept_rows()):
-            queue, from_ms = self._queues[side], stream_time_ms - self._wait_ms[side]
+            queue = self._queues[side]
+            from_ms = stream_time_ms - self._wait_ms[side]
             rows = self._buffers[side].rows() if self._may_be_alone[side] else ()
             for timestamp_ms, sequence, key, _ in rows:
                 if timestamp_ms >= from_ms and not self._has_partner(side, timestamp_ms, key):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from flowlog.streams.operators.rows import LEFT, Row
+from flowlog.streams.operators.rows import LEFT, ROW_VALUE, Row
 from flowlog.streams.operators.tables.keyed_table import KeyedTable
 from flowlog.streams.operators.tables.source_table import SourceTable
 from flowlog.streams.records import UNSET
@@ -24,7 +24,8 @@ class LatestTable(KeyedTable):
     ) -> None:
         """`deletes` has the time of each deleted key, so that no older record brings it back."""
         super().__init__(*arguments, **options)
-        self._deletes, self.rank = deletes, rank
+        self._deletes = deletes
+        self.rank = rank
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         self._read_ahead(rows)
@@ -38,9 +39,12 @@ class LatestTable(KeyedTable):
                 yield row
                 continue
             entry = self._young.get(key) or self._load(key)
-            held, held_ms, was_deleted = entry.value, entry.timestamp_ms, None
+            held = entry.value
+            held_ms = entry.timestamp_ms
+            was_deleted = None
             if held is UNSET:
-                held, (was_deleted, held_ms) = None, self._deletes.value_of(key)
+                held = None
+                was_deleted, held_ms = self._deletes.value_of(key)
                 held_ms = -1 if was_deleted is None else held_ms
             if timestamp_ms < held_ms or (timestamp_ms == held_ms and not self._wins(row, held)):
                 continue
@@ -54,7 +58,7 @@ class LatestTable(KeyedTable):
 
     def _wins(self, row: Row, held: Any) -> bool:
         try:
-            return self.rank is None or self.rank(row[1]) > self.rank(held)
+            return self.rank is None or self.rank(row[ROW_VALUE]) > self.rank(held)
         except Exception as error:
             self._on_failure(error, row)
             return False

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from math import gcd, inf
 from typing import Any
 
-from flowlog.streams.operators.column_batch import Group
+from flowlog.streams.operators.column_batch import GROUP_KEY, GROUP_START, Group
 from flowlog.streams.operators.group_fold import GroupUpdate, fold_groups
 from flowlog.streams.operators.rows import LEFT, Row
 from flowlog.streams.records import UNSET
@@ -32,10 +32,13 @@ class HoppingTable(WindowTable):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
-        fold, init, bind = self._fold.function, self._fold.init, self._fold.bind
+        fold = self._fold.function
+        init = self._fold.init
+        bind = self._fold.bind
         part_ms = self._part_ms
         entries: dict[bytes, Entry] | None = None
-        start_ms, closes_ms = -1, -1
+        start_ms = -1
+        closes_ms = -1
         for row in rows:
             key, value, timestamp_ms, message, stream_time_ms = row
             if key is None:
@@ -66,10 +69,11 @@ class HoppingTable(WindowTable):
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
         parts = {
             start_ms: self._open_part(start_ms)
-            for start_ms in dict.fromkeys(group[1] for group in groups)
+            for start_ms in dict.fromkeys(group[GROUP_START] for group in groups)
         }
         entries = [
-            parts[group[1]].get(group[0]) or parts[group[1]].setdefault(group[0], Entry(group[0]))
+            parts[group[GROUP_START]].get(group[GROUP_KEY])
+            or parts[group[GROUP_START]].setdefault(group[GROUP_KEY], Entry(group[GROUP_KEY]))
             for group in groups
         ]
         return fold_groups(groups, entries, update, self._fold.init, [])
@@ -103,7 +107,9 @@ class HoppingTable(WindowTable):
                 self._merge_into(start_ms, parts)
 
     def _merge_into(self, start_ms: int, parts: Sequence[Entry]) -> None:
-        merge, init, dirty = self._fold.merge, self._fold.init, self._dirty
+        merge = self._fold.merge
+        init = self._fold.init
+        dirty = self._dirty
         assert merge is not None, self._fold.name
         entries = self._with_keys(start_ms, [part.key for part in parts])
         for part in parts:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from flowlog.streams.operators.fold import Fold, inlined
-from flowlog.streams.operators.rows import LEFT, Row
+from flowlog.streams.operators.rows import LEFT, ROW_TIMESTAMP, Row
 from flowlog.streams.operators.state_guard import EntriesOf
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -44,7 +44,8 @@ class SessionTable(SpanTable):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
-        gap_ms, wait_ms = self._gap_ms, self._wait_ms
+        gap_ms = self._gap_ms
+        wait_ms = self._wait_ms
         guard = self._guard
         is_plain = not self._notes_changes and (guard is not None or self._fold.bind is None)
         rows = self._with_near_windows(rows)
@@ -52,14 +53,16 @@ class SessionTable(SpanTable):
             rows = guard.folding_ahead(self._fold, rows, self._session_finder())
         spans_of = (self._spans if is_plain else {}).get
         fold, pulse = inlined(self._fold.function)
-        clock_ms, open_from_ms = 0, -wait_ms
+        clock_ms = 0
+        open_from_ms = -wait_ms
         for row in rows:
             key, value, timestamp_ms, _, stream_time_ms = row
             if key is None:
                 self.dropped_count += 1
                 continue
             if stream_time_ms is not clock_ms:
-                clock_ms, open_from_ms = stream_time_ms, stream_time_ms - wait_ms
+                clock_ms = stream_time_ms
+                open_from_ms = stream_time_ms - wait_ms
             # Most records continue the last session. None before it is near: it would have been
             # merged with it.
             if not (spans := spans_of(key)):
@@ -120,7 +123,7 @@ class SessionTable(SpanTable):
 
     def _place(self, key: bytes, row: Row, open_from_ms: int) -> None:
         """Add a row to whichever sessions are near it, unless it is late."""
-        timestamp_ms = end_ms = row[2]
+        timestamp_ms = end_ms = row[ROW_TIMESTAMP]
         near = []
         for span in self._spans.get(key, ()):
             is_near = span.start_ms - self._gap_ms <= timestamp_ms <= span.end_ms + self._gap_ms

@@ -14,10 +14,10 @@ from math import gcd
 from operator import attrgetter
 from typing import Any
 
-from flowlog.streams.operators.column_batch import Group
+from flowlog.streams.operators.column_batch import GROUP_KEY, GROUP_START, Group
 from flowlog.streams.operators.fold import Fold, inlined
 from flowlog.streams.operators.group_fold import GroupUpdate, fold_groups
-from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.operators.rows import LEFT, ROW_KEY, OnFailure, Row
 from flowlog.streams.operators.state_guard import EntriesOf
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -120,10 +120,13 @@ class WindowTable(WindowedFold):
         if is_hopping:
             self._process_hops(rows)
             return
-        dirty, init = self._dirty, self._fold.init
+        dirty = self._dirty
+        init = self._fold.init
         fold, pulse = inlined(self._fold.function)
-        guard, bind = self._guard, self._fold.bind
-        size_ms, wait_ms = self._window.size_ms, self._window.wait_ms
+        guard = self._guard
+        bind = self._fold.bind
+        size_ms = self._window.size_ms
+        wait_ms = self._window.wait_ms
         entries: dict[bytes, Entry] = {}
         entries_start_ms: int | None = None
         for row in rows:
@@ -189,12 +192,12 @@ class WindowTable(WindowedFold):
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
         keys = defaultdict(list)
         for group in groups:
-            keys[group[1]].append(group[0])
+            keys[group[GROUP_START]].append(group[GROUP_KEY])
         windows = {
             start_ms: self._with_keys(start_ms, window_keys)
             for start_ms, window_keys in keys.items()
         }
-        entries = [windows[group[1]][group[0]] for group in groups]
+        entries = [windows[group[GROUP_START]][group[GROUP_KEY]] for group in groups]
         return fold_groups(groups, entries, update, self._fold.init, self._dirty)
 
     def _process_hops(self, rows: Iterable[Row]) -> None:
@@ -202,7 +205,9 @@ class WindowTable(WindowedFold):
 
         The grid is cut into parts: rows of one part and key go into the same windows.
         """
-        dirty, init, bind = self._dirty, self._fold.init, self._fold.bind
+        dirty = self._dirty
+        init = self._fold.init
+        bind = self._fold.bind
         fold, pulse = inlined(self._fold.function)
         part_ms = gcd(self._window.size_ms, self._window.every_ms)
         parts: dict[int, dict[bytes, list[Entry]]] = {}
@@ -217,7 +222,8 @@ class WindowTable(WindowedFold):
             if timestamp_ms - timestamp_ms % part_ms != part_start_ms:
                 part_start_ms = timestamp_ms - timestamp_ms % part_ms
                 closes_ms = self._window.first_start_of(part_start_ms) + self._window.wait_ms
-                part, windows = parts.setdefault(part_start_ms, {}), []
+                part = parts.setdefault(part_start_ms, {})
+                windows = []
             if closes_ms <= stream_time_ms or part_start_ms < 0:  # late for some of its windows
                 self._add(key, row)
                 continue
@@ -265,10 +271,10 @@ class WindowTable(WindowedFold):
     def _process_each(self, rows: Iterable[Row]) -> None:
         """Like `process`, for any number of windows per row and any `emit`."""
         for row in rows:
-            if row[0] is None:
+            if row[ROW_KEY] is None:
                 self.dropped_count += 1
             else:
-                self._add(row[0], row)
+                self._add(row[ROW_KEY], row)
 
     def _add(self, key: bytes, row: Row) -> None:
         """Fold a row into all windows that take it, or into none if the function raises."""
@@ -357,19 +363,25 @@ class WindowTable(WindowedFold):
 
     def flush(self) -> Flushed:
         """Encode what changed since the last flush; updates are for `emit="update"` only."""
-        flushed, self.flushed_count = Flushed(), len(self._dirty)
+        flushed = Flushed()
+        self.flushed_count = len(self._dirty)
         encode = self._serde.encode
         updates = flushed.updates if self._emit.when is When.COMMIT else None
         result = self._fold.result
-        affixed_ms, prefix, suffix = None, b"", b""
+        affixed_ms = None
+        prefix = b""
+        suffix = b""
         for entry in self._dirty:
             entry.is_dirty = False
-            key, start_ms, timestamp_ms = entry.key, entry.start_ms, entry.timestamp_ms
+            key = entry.key
+            start_ms = entry.start_ms
+            timestamp_ms = entry.timestamp_ms
             encoded = None if entry.value is UNSET else entry.encoded or encode(entry.value)
             stored = None if encoded is None else pack_timestamp(timestamp_ms) + encoded
             if start_ms != affixed_ms:
                 affixed_ms = start_ms
-                prefix, suffix = pack_start(start_ms), changelog_key(b"", start_ms)
+                prefix = pack_start(start_ms)
+                suffix = changelog_key(b"", start_ms)
             flushed.changes.append((prefix + key, stored))
             flushed.changelog.append((key + suffix, encoded, timestamp_ms))
             if updates is None:
@@ -468,18 +480,23 @@ class WindowTable(WindowedFold):
 
     def _pages_of(self, start_ms: int) -> Iterator[list[Update]]:
         """A closed window's final values by key. Commits may come between two pages."""
-        cached, start = self._windows.get(start_ms, {}), pack_start(start_ms)
-        keys, index = sorted(cached), 0
-        begin, end = start, pack_start(start_ms + 1)
+        cached = self._windows.get(start_ms, {})
+        start = pack_start(start_ms)
+        keys = sorted(cached)
+        index = 0
+        begin = start
+        end = pack_start(start_ms + 1)
         has_stored = start_ms not in self._complete
         while has_stored or index < len(keys):
             rows = list(islice(self._store.scan(begin, end), self.step_rows)) if has_stored else []
             if has_stored := len(rows) == self.step_rows:
-                begin = rows[-1][0] + b"\0"
+                last_key, _ = rows[-1]
+                begin = last_key + b"\0"
                 until = bisect_left(keys, begin[START_BYTES:], index)
             else:
                 until = len(keys) if rows else index + self.step_rows
-            page, index = [cached[key] for key in keys[index:until]], until
+            page = [cached[key] for key in keys[index:until]]
+            index = until
             if rows:
                 for stored_key, stored in rows:
                     if (key := stored_key[START_BYTES:]) not in cached:

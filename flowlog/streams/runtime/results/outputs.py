@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
-from flowlog.streams.ports import OutRow, Refused, Sender, SignedRows
+from flowlog.streams.ports import OUT_KEY, OutRow, Refused, Sender, SignedRows
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.graph.nodes import Node
 
@@ -108,7 +108,8 @@ class Outputs:
 
     def add_header(self, topic: str, header: tuple[str, bytes], end: int | None = None) -> None:
         """Append a header to those of a topic's rows that wait to be sent, up to the index `end`."""
-        rows, only = self._rows.get(topic, []), [header]
+        rows = self._rows.get(topic, [])
+        only = [header]
         rows[:end] = [
             (key, value, time_ms, [*headers, header] if headers else only, message)
             for key, value, time_ms, headers, message in rows[:end]
@@ -146,7 +147,7 @@ class Outputs:
         self._pinned.clear()
         for topic, partition, last_rows, on_refused in self._with_headers:
             for error, row in sender.send(topic, last_rows, partition):
-                if row[0] == last_rows[-1][0]:
+                if row[OUT_KEY] == last_rows[-1][OUT_KEY]:
                     raise error
                 on_refused()
         self._with_headers.clear()
@@ -160,7 +161,8 @@ class Outputs:
             change(topic, rows)
 
     def _send_parcel(self, sender: Sender, parcels: ParcelWriter) -> list[tuple[str, Refused]]:
-        is_due, self._is_commit_next = self._is_commit_next or not parcels.has_transactions, False
+        is_due = self._is_commit_next or not parcels.has_transactions
+        self._is_commit_next = False
         by_channel = {name: rows for name in parcels.channels if (rows := self._rows.get(name))}
         if not (is_due and (by_channel or parcels.offsets)):
             return []

@@ -20,7 +20,7 @@ from flowlog.streams.operators.gathering.parcels import (
     pack,
     pack_rows,
 )
-from flowlog.streams.ports import OutRow, Refused, Sender
+from flowlog.streams.ports import OUT_TIMESTAMP, OutRow, Refused, Sender
 from flowlog.streams.topology.graph.topics import Channel
 
 
@@ -68,7 +68,8 @@ class ParcelWriter:
         self.topic = next(iter(self.channels.values())).carrier.name
         self.has_transactions = has_transactions
         """Without them, a crash could cut a parcel short. So each part is a parcel of its own then."""
-        self._key, self._topic_ids = writer.encode(), topic_ids
+        self._key = writer.encode()
+        self._topic_ids = topic_ids
         self._part_bytes = PART_BYTES
         self.sources: dict[str, tuple[str, int]] = {}
         """By channel, the topic and the partition of its rows, if those may have positions."""
@@ -146,6 +147,6 @@ class ParcelWriter:
                 topic, partition = self.sources[piece.channel]
                 load = replace(load, topic=topic, partition=partition, runs=piece.runs)
             loads.append(load)
-        time_ms = max([1, *(piece.rows[-1][2] for piece in pieces)])
+        time_ms = max([1, *(piece.rows[-1][OUT_TIMESTAMP] for piece in pieces)])
         part = Part(is_last, loads, self.offsets if is_last else ())
         return self._key, pack(part), time_ms, None, None

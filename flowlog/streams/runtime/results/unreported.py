@@ -12,7 +12,14 @@ from typing import Any, Final
 
 from msgspec import UNSET
 
-from flowlog.streams.operators.changing_rows.row_changes import CHANGES, Changer, RowChange
+from flowlog.streams.operators.changing_rows.row_changes import (
+    CHANGE_COUNT,
+    CHANGE_IDENTITY,
+    CHANGE_OLD,
+    CHANGES,
+    Changer,
+    RowChange,
+)
 from flowlog.streams.operators.changing_rows.unreported import (
     Failure,
     Place,
@@ -45,7 +52,8 @@ class Unreported:
         self.stores = [store for store in stores if store.failing_steps]
         self.commit = 1
         self._by_step = {step: store for store in self.stores for step in store.failing_steps}
-        self._operator_of, self._failures = operator_of, failures
+        self._operator_of = operator_of
+        self._failures = failures
 
     @property
     def oldest_commit(self) -> int:
@@ -59,7 +67,9 @@ class Unreported:
         if step not in self._by_step or given.key is None:
             return False
         if step.carries_rows:
-            row, identity, count = given.raw, given.key, 1
+            row = given.raw
+            identity = given.key
+            count = 1
         else:
             _, row, identity, count = given.value or CHANGES.decode(given.raw or b"")
         if row is None or len(row) + 2 * len(identity) > FAILURE_MAX_BYTES:
@@ -92,8 +102,8 @@ class Unreported:
             return changer
 
         def change(key: Any, given: RowChange) -> Iterable[tuple[Any, RowChange]]:
-            if key is not None and (given[0] is not None or step.carries_rows):
-                self._retract(step, key, given[2], given[3])
+            if key is not None and (given[CHANGE_OLD] is not None or step.carries_rows):
+                self._retract(step, key, given[CHANGE_IDENTITY], given[CHANGE_COUNT])
             return changer(key, given)
 
         return change

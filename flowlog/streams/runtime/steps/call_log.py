@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Any
 from zlib import crc32
 
-from flowlog.streams.operators.rows import Record
+from flowlog.streams.operators.rows import ROW_KEY, ROW_TIMESTAMP, ROW_VALUE, Record, with_value
 from flowlog.streams.operators.steps.parked_records import ParkedMessage
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.runtime.results.outputs import PreparedSend, SentBy
@@ -99,7 +99,8 @@ class CallLog:
 
     def take_changes(self, end_offset: int) -> dict[int, bytes | None]:
         """What a commit writes. `end_offset`: one that the topic has reached before."""
-        changes, self._changes = self._changes, {}
+        changes = self._changes
+        self._changes = {}
         for number, row in changes.items():
             if row is None:
                 del self.stored[number]
@@ -125,7 +126,8 @@ class CallLog:
                 for serde, value in zip(self._argument_serdes, values, strict=True)
             ]
         timer = cause if type(cause) is TimerCause else None
-        message, source = None, record.source
+        message = None
+        source = record.source
         if source is not None:
             message = ParkedMessage.of(cause, getattr(cause, "era", 0))
             if may_share_message and source.stored_with != record.number:
@@ -210,11 +212,12 @@ class CallLog:
         return record
 
     def _decode_values(self, record: OpenRecord, call: StoredCall) -> None:
-        key, encoded = record.row[:2]
+        key = record.row[ROW_KEY]
+        encoded = record.row[ROW_VALUE]
         results: list[Record] = []
         for result, (_, timer) in zip(self.results_of(call), call.results, strict=True):
             if timer is None:
-                results.append((key, result, *record.row[2:]))
+                results.append(with_value(record.row, result))
             else:
                 results.append(
                     (
@@ -232,7 +235,7 @@ class CallLog:
                 None if value is None else serde.decode(value)
                 for serde, value in zip(self._argument_serdes, encoded, strict=True)
             )
-            record.row = (key, values, *record.row[2:])
+            record.row = (key, values, *record.row[ROW_TIMESTAMP:])
 
     def _shared(self, cause: TimerCause) -> TimerCause:
         """One object for all results of a timer's call, because `RecordIds` counts them by that."""

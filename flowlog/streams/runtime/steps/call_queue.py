@@ -25,8 +25,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TableMovingError
-from flowlog.streams.operators.rows import OnFailure, Record
+from flowlog.streams.operators.rows import (
+    ROW_KEY,
+    ROW_MESSAGE,
+    ROW_STREAM_TIME,
+    ROW_VALUE,
+    OnFailure,
+    Record,
+    is_table_update,
+    with_value,
+)
 from flowlog.streams.operators.steps.timers import source_message
+from flowlog.streams.ports import OUT_VALUE
 from flowlog.streams.runtime.calls.attempts import PrepareSend
 from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, Caller, CallPool
 from flowlog.streams.runtime.calls.sizes import size_of
@@ -129,7 +139,8 @@ class CallQueue(ABC):
         """The durations of the slowest and the quickest of the calls that it last found ended."""
         self.leave_by_s = -inf
         """If its task is about to leave, a commit waits for its calls until then."""
-        self._tools, self._pool = tools, tools.pool
+        self._tools = tools
+        self._pool = tools.pool
         self._time_ms = self._input_ms = tools.time_ms
         """The least `hold_ms` of a later record, and the latest time that the step was given."""
         self._running: dict[Call, OpenRecord] = {}
@@ -233,9 +244,10 @@ class CallQueue(ABC):
         holds_ms = [self._time_ms] * len(rows)
         if self.rules.needs_exact_time and not self.rules.has_delayed_input:
             for index in reversed(range(len(rows))):  # A late record may name a later time.
-                time_ms = min(time_ms, rows[index][4])
+                time_ms = min(time_ms, rows[index][ROW_STREAM_TIME])
                 holds_ms[index] = max(time_ms, self._time_ms)
-        groups, now_s = dict[Hashable, int](), self._pool.now_s()
+        groups = dict[Hashable, int]()
+        now_s = self._pool.now_s()
         return [
             self._append(row, self._group_of(row, groups), hold_ms, now_s)
             for row, hold_ms in zip(rows, holds_ms, strict=True)
@@ -243,19 +255,23 @@ class CallQueue(ABC):
 
     def _group_of(self, row: Record, groups: dict[Hashable, int]) -> int:
         """The group of the next record. `groups`: by cause, those of its batch so far."""
-        if not self.rules.keeps_groups or row[3] is None:
+        if not self.rules.keeps_groups or is_table_update(row):
             return self._next_number
-        return groups.setdefault(self._tools.ids.counted_cause(row[3]), self._next_number)
+        return groups.setdefault(self._tools.ids.counted_cause(row[ROW_MESSAGE]), self._next_number)
 
     def _append(self, row: Record, group: int, hold_ms: int, now_s: float) -> OpenRecord:
-        number, message, tools = self._next_number, source_message(row[3]), self._tools
+        number = self._next_number
+        message = source_message(row[ROW_MESSAGE])
+        tools = self._tools
         self._next_number += 1
-        record = OpenRecord(row, number, group, hold_ms, self.offsets, now_s, size_of(row[1]))
+        record = OpenRecord(
+            row, number, group, hold_ms, self.offsets, now_s, size_of(row[ROW_VALUE])
+        )
         self._keep(record, message, number)
         if tools.ids.is_numbered:
-            record.id_number = tools.ids.next_number(row[3])
+            record.id_number = tools.ids.next_number(row[ROW_MESSAGE])
         if tools.traces is not None:
-            record.trace = tools.traces.context_of(self.node, row[0], row[3])
+            record.trace = tools.traces.context_of(self.node, row[ROW_KEY], row[ROW_MESSAGE])
         if type(message) is LetterMessage:  # Its replay reports how it has ended.
             self._has_unstorable = True
         return record
@@ -300,7 +316,7 @@ class CallQueue(ABC):
             return 0
         size_bytes = size_of(call.result)
         for send in self._sends_of(call):
-            size_bytes += len(send.row[1] or b"")
+            size_bytes += len(send.row[OUT_VALUE] or b"")
         return size_bytes
 
     def _note_time(self, time_ms: int) -> None:
@@ -310,7 +326,8 @@ class CallQueue(ABC):
 
     def _take_ends(self) -> None:
         """Go through the calls that have ended, in the order of their records."""
-        ended, running = self.caller.ended, self._running
+        ended = self.caller.ended
+        running = self._running
         calls = [ended.popleft() for _ in range(len(ended))]
         calls = [call for call in calls if call in running]  # The others were cancelled.
         if not calls:
@@ -338,11 +355,12 @@ class CallQueue(ABC):
         if isinstance(error, TableMovingError) or not isinstance(error, Exception):
             raise error
         self._tools.ids.latest_number = id_number
-        self._tools.fail(error, (row[0], row[1][0], *row[2:]))
+        self._tools.fail(error, with_value(row, row[ROW_VALUE][0]))
 
     def _emit(self) -> None:
         """Pass on the results whose turn it is."""
-        answered, self._answered = self._answered, []
+        answered = self._answered
+        self._answered = []
         if not answered:
             return
         if self.rules.keeps_order:
@@ -359,7 +377,9 @@ class CallQueue(ABC):
             for send in record.sends:
                 self._tools.add_sent(send)
             self.caller.released_bytes += record.result_bytes
-            record.results, record.sends, record.result_bytes = (), (), 0
+            record.results = ()
+            record.sends = ()
+            record.result_bytes = 0
             if record.is_done and record.number in self.records:
                 self._remove(record)
         if not self.records:
@@ -370,7 +390,8 @@ class CallQueue(ABC):
     def _done_at_front(self) -> list[OpenRecord]:
         """The first records, as far as they are done, and leave no group in part."""
         done: list[OpenRecord] = []
-        count, last_number = 0, -1
+        count = 0
+        last_number = -1
         for record in self.records.values():
             if not record.is_done:
                 break
@@ -423,16 +444,20 @@ class CallQueue(ABC):
         return self._pool.now_s() < self._moved_s + QUICK_WAIT_S
 
     def _store_changes(self) -> bool:
-        ids, may_share = self._tools.ids, self.rules.may_share_messages()
+        ids = self._tools.ids
+        may_share = self.rules.may_share_messages()
         try:
             # A message is stored with the last of its records, which usually stays longest.
             for record in reversed(self.records.values()):
                 if record.source and record.source.stored_with is None:
-                    record.source.stored_with, record.is_stored = record.number, False
+                    record.source.stored_with = record.number
+                    record.is_stored = False
                 if record.is_stored:
                     continue
                 if ids.is_numbered and not record.id:
-                    record.id = ids.id_of(record.row[3], record.row[0], record.id_number)
+                    record.id = ids.id_of(
+                        record.row[ROW_MESSAGE], record.row[ROW_KEY], record.id_number
+                    )
                 self.log.put_record(record, may_share_message=may_share)
                 record.is_stored = True
         except Exception as error:  # A serde may raise anything.
@@ -459,7 +484,7 @@ class CallQueue(ABC):
             except Exception as error:  # A serde may raise anything.
                 message = f"a record or result that waits in {self.node.name} does not fit its type"
                 raise stranded(f"{message}: {error}") from error
-            record.size_bytes = size_of((record.row[1], call.results, call.sends))
+            record.size_bytes = size_of((record.row[ROW_VALUE], call.results, call.sends))
             record.is_stored = True
             source_number = number if call.record.source is None else call.record.source
             self._keep(record, call.record.message, source_number)
@@ -498,7 +523,8 @@ class CallQueue(ABC):
         kept_bytes = sum(record.result_bytes for record in self.records.values())
         self.caller.released_bytes = self.caller.ended_bytes - kept_bytes
         self.caller.result_bytes_max = inf  # Other tasks' batches may run as its calls.
-        self._may_start, self._needs_start = True, bool(self.records)
+        self._needs_start = bool(self.records)
+        self._may_start = True
         self.leave_by_s = -inf
 
     def _cancel(self, calls: Iterable[Call]) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 from flowlog.streams.durations import to_text
 from flowlog.streams.losses import note_loss
 from flowlog.streams.operators.blocks import record_count
-from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.rows import ROW_STREAM_TIME, ROW_TIMESTAMP, Row
 from flowlog.streams.progress.waits import Lateness, Silence
 from flowlog.streams.time_units import YEAR_MS
 from flowlog.streams.topology.analysis.delays import is_awaited
@@ -37,7 +37,10 @@ class LateRecords:
     def __init__(
         self, message: str, step: Node, partition: int, why: Callable[[int], Lateness]
     ) -> None:
-        self._message, self._step, self._partition, self._why = message, step, partition, why
+        self._message = message
+        self._step = step
+        self._partition = partition
+        self._why = why
         self._count = self._warned_count = self._most_ms = 0
         self._last_ms = -1, -1
         """The timestamp of the last one, and the stream time then."""
@@ -45,8 +48,10 @@ class LateRecords:
     def __call__(self, rows: Sequence[Row]) -> None:
         note_loss("late")
         self._count += record_count(rows)
-        self._most_ms = max(self._most_ms, max(row[4] - row[2] for row in rows))
-        self._last_ms = rows[-1][2], rows[-1][4]
+        self._most_ms = max(
+            self._most_ms, max(row[ROW_STREAM_TIME] - row[ROW_TIMESTAMP] for row in rows)
+        )
+        self._last_ms = rows[-1][ROW_TIMESTAMP], rows[-1][ROW_STREAM_TIME]
 
     def maybe_warn(self) -> None:
         """Warn if the count has doubled.
@@ -61,7 +66,8 @@ class LateRecords:
 
     def _advice(self) -> str:
         timestamp_ms, time_ms = self._last_ms
-        why, grace = self._why(time_ms), f'grace="{_rounded_up(self._most_ms / 1000)}"'
+        why = self._why(time_ms)
+        grace = f'grace="{_rounded_up(self._most_ms / 1000)}"'
         if self._step.time.is_per_key:
             return (
                 f"The last one is {(time_ms - timestamp_ms) / 1000:.1f} s behind the time of its key."
@@ -80,7 +86,8 @@ class LateRecords:
                 f" {(time_ms - timestamp_ms) / 1000:.1f} s newer. {grace} would have kept them{per_key}"
             )
         if why.duration_s == inf:
-            silence, wait = "since before the task started", ""
+            silence = "since before the task started"
+            wait = ""
         else:
             silence = f"for {why.duration_s:.0f} s"
             wait = f'fl.App(wait="{_rounded_up(why.duration_s + 1)}") or '

@@ -21,13 +21,21 @@ from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.ordering.order_watch import OrderWatch
-from flowlog.streams.operators.rows import OnFailure, Row
+from flowlog.streams.operators.rows import (
+    ROW_HEADERS,
+    ROW_KEY,
+    ROW_MESSAGE,
+    ROW_STREAM_TIME,
+    ROW_TIMESTAMP,
+    OnFailure,
+    Row,
+)
 from flowlog.streams.operators.windows.key_time_table import KeyTimeTable
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
 from flowlog.streams.state.budget import MemoryUse, StateMemory
-from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
+from flowlog.streams.state.entry import CHANGELOG_KEY, Flushed, pack_value, unpack_value
 from flowlog.streams.state.hidden_rows import WithoutRows
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
@@ -81,7 +89,8 @@ class OperatorStage:
         on_failure: OnFailure,
     ) -> None:
         """`late` has one function for each side. A step that `is_off` leaves its store alone."""
-        self.node, self.is_off = node, is_off
+        self.node = node
+        self.is_off = is_off
         self.operator = Operator() if is_off else node.build(context)
         self.inputs: Sequence[list[Any]] = tuple([] for _ in late)
         self.now_ms = context.now_ms
@@ -102,7 +111,8 @@ class OperatorStage:
         self._due_count = 0
         """How many results of the latter are emitted."""
         self._then = node.emitter(then)
-        self._late, self._order = late, order
+        self._late = late
+        self._order = order
         self._needs = node.in_view.needs if node.in_view else None
         self._on_failure = on_failure
         self._partly_late = partly_late
@@ -111,7 +121,8 @@ class OperatorStage:
         ]
         self._counts = counts
         self._drops = drops
-        self._context, self._old_records = context, old_records
+        self._context = context
+        self._old_records = old_records
         self._erased = Flushed()
         """The deletes of `erase` that the operator does not write itself."""
         self._early = Flushed()
@@ -122,18 +133,26 @@ class OperatorStage:
 
     def hold(self, *, held_ms: int | None, end_ms: int | None) -> None:
         """Set `held_ms` and `end_ms`."""
-        self.held_ms, self.end_ms = held_ms, end_ms
-        self.operator.is_held, self.operator.has_ended = held_ms is not None, end_ms is not None
+        self.held_ms = held_ms
+        self.end_ms = end_ms
+        self.operator.is_held = held_ms is not None
+        self.operator.has_ended = end_ms is not None
 
     def process(self, stream_time_ms: int) -> None:
         if (end_ms := self.end_ms) is not None:
             stream_time_ms = max(stream_time_ms, end_ms)
             for rows in self.inputs:  # They come round a loop, and must not open a window again.
-                rows[:] = [(*row[:4], max(row[4], end_ms), *row[5:]) for row in rows]
+                rows[:] = [
+                    (*row[:ROW_STREAM_TIME], max(row[ROW_STREAM_TIME], end_ms), *row[ROW_HEADERS:])
+                    for row in rows
+                ]
         if (held_ms := self.held_ms) is not None:
             stream_time_ms = min(stream_time_ms, held_ms)
             for rows in self.inputs if self.delay_ms is None else ():
-                rows[:] = [(*row[:4], min(row[4], held_ms), *row[5:]) for row in rows]
+                rows[:] = [
+                    (*row[:ROW_STREAM_TIME], min(row[ROW_STREAM_TIME], held_ms), *row[ROW_HEADERS:])
+                    for row in rows
+                ]
         if self.delay_ms is None:
             self.now_ms = stream_time_ms
         operator = self.operator
@@ -142,7 +161,7 @@ class OperatorStage:
                 self._counts["records"] += len(rows)
                 if self.delay_ms is not None:
                     now = (self.now_ms,)
-                    rows[:] = [row[:4] + now + row[5:] for row in rows]
+                    rows[:] = [row[:ROW_STREAM_TIME] + now + row[ROW_HEADERS:] for row in rows]
                 if len(kept := self._old_records.without_old(self.node, rows, side)) < len(rows):
                     self._counts["dropped"] += len(rows) - len(kept)
                     rows[:] = kept
@@ -156,7 +175,9 @@ class OperatorStage:
         if operator.due is None:
             self._advance()
         if operator.dropped_count:
-            keyless = (row[3] for rows in self.inputs for row in rows if row[0] is None)
+            keyless = (
+                row[ROW_MESSAGE] for rows in self.inputs for row in rows if row[ROW_KEY] is None
+            )
             self._drops.in_operator(self.node, operator.dropped_count, next(keyless, None))
             operator.dropped_count = 0
         if operator.unmatched_count:
@@ -168,9 +189,16 @@ class OperatorStage:
     def limit_rows_to(self, time_ms: int) -> None:
         """Let no buffered row be judged by a later stream time than this."""
         for rows in self.inputs:
-            if rows and max(map(itemgetter(4), rows)) > time_ms:
+            if rows and max(map(itemgetter(ROW_STREAM_TIME), rows)) > time_ms:
                 # The type of the time may say that the row is too far ahead.
-                rows[:] = [(*row[:4], type(row[4])(min(row[4], time_ms)), *row[5:]) for row in rows]
+                rows[:] = [
+                    (
+                        *row[:ROW_STREAM_TIME],
+                        type(row[ROW_STREAM_TIME])(min(row[ROW_STREAM_TIME], time_ms)),
+                        *row[ROW_HEADERS:],
+                    )
+                    for row in rows
+                ]
 
     def _feed(self, rows: list[Any], side: int) -> None:
         operator = self.operator
@@ -184,13 +212,15 @@ class OperatorStage:
 
     def _has_missed(self, rows: Sequence[Row]) -> bool:
         behind_ms = self.node.time.missed_after_ms
-        return behind_ms is not None and any(row[2] + behind_ms < row[4] for row in rows)
+        return behind_ms is not None and any(
+            row[ROW_TIMESTAMP] + behind_ms < row[ROW_STREAM_TIME] for row in rows
+        )
 
     def _fail_unfit(self, rows: list[Any], needs: RecordNeeds) -> None:
         """Take out the rows that do not meet the needs."""
-        lacks_keys = needs.has_key and not all(map(itemgetter(0), rows))
-        if lacks_keys or min(map(itemgetter(2), rows), default=inf) < needs.earliest_ms:
-            judged = [(row, needs.error_of(row[0], row[2])) for row in rows]
+        lacks_keys = needs.has_key and not all(map(itemgetter(ROW_KEY), rows))
+        if lacks_keys or min(map(itemgetter(ROW_TIMESTAMP), rows), default=inf) < needs.earliest_ms:
+            judged = [(row, needs.error_of(row[ROW_KEY], row[ROW_TIMESTAMP])) for row in rows]
             rows[:] = [row for row, error in judged if error is None]
             for row, error in judged:
                 if error is not None:
@@ -208,7 +238,8 @@ class OperatorStage:
     # Results that fall due together
 
     def _begin_due(self, count: int) -> None:
-        self._due_until_ms, self._due_count = self.now_ms, count
+        self._due_until_ms = self.now_ms
+        self._due_count = count
         self.on_due()
 
     def _end_due(self) -> None:
@@ -245,8 +276,10 @@ class OperatorStage:
         """
         if self._needs is not None and min(batch.times) < self._needs.earliest_ms:
             raise ValueError("a record is too early")
-        node, seen = self.node, batch.without_keys(self._old_records.erased_keys(self.node))
-        operator, note_records = self.operator, None
+        node = self.node
+        seen = batch.without_keys(self._old_records.erased_keys(self.node))
+        operator = self.operator
+        note_records = None
         if isinstance(operator, KeyTimeTable):
             clocks, note_records = operator.clocks_of(seen.keys, seen.times)
             seen = replace(seen, clocks=clocks)
@@ -295,7 +328,8 @@ class OperatorStage:
         time_ms: int,
     ) -> None:
         """Take the data of these keys out of these stored rows; see `Operator.erase`."""
-        name, stores = self.node.name, self._context.stores
+        name = self.node.name
+        stores = self._context.stores
         if not self.operator.erase(rows.keys(), time_ms):
             for row_key, stored in rows.items():
                 rest = layout.value_without(row_key, unpack_value(stored)[1], keys)
@@ -333,7 +367,8 @@ class OperatorStage:
     def to_log_form(self, flushed: Flushed) -> None:
         """See `LogForm.write`."""
         if self._log_form is not None:
-            is_allowed, step_rows = self.operator.may_use_new_layout, self.operator.step_rows
+            is_allowed = self.operator.may_use_new_layout
+            step_rows = self.operator.step_rows
             self._log_form.write(flushed, self.now_ms, is_allowed=is_allowed, step_rows=step_rows)
 
     def catch_up(self, stream_time_ms: int) -> None:
@@ -376,9 +411,10 @@ class OperatorStage:
         elif had_due and self.operator.due is None:
             self._end_due()
         if self._early.changes:
-            early, self._early = self._early, Flushed()
+            early = self._early
+            self._early = Flushed()
             flushed.changes = list(dict(early.changes + flushed.changes).items())
-            latest = {row[0]: row for row in early.changelog + flushed.changelog}
+            latest = {row[CHANGELOG_KEY]: row for row in early.changelog + flushed.changelog}
             flushed.changelog = list(latest.values())
         if flushed.changes:
             self._row_bytes = self.operator.row_bytes(flushed.changes)
@@ -406,7 +442,8 @@ class OperatorStage:
         if self._erased.changes:
             self._erased = Flushed()
             self._build_on(self._context.stores, self.now_ms)
-        operator, row_bytes = self.operator, self._row_bytes
+        operator = self.operator
+        row_bytes = self._row_bytes
         if (count := operator.cached_count()) is None:
             operator.cache_entries = memory.rows(row_bytes)
         else:
@@ -424,14 +461,16 @@ class OperatorStage:
     def _report(self, memory: StateMemory, shrink: Callable[[], None]) -> None:
         """Tell the budget what its operator has in memory."""
         if (count := self.operator.cached_count()) is None:
-            count, shrink = memory.rows(self._row_bytes) if self.node.has_store else 0, lambda: None
+            count = memory.rows(self._row_bytes) if self.node.has_store else 0
+            shrink = _keep_all
         use = MemoryUse(
             self.node.name, count * self._row_bytes, self.operator.pinned_bytes(), shrink
         )
         memory.report(self.memory_user, use)
 
     def _put_late_aside(self, side: int) -> None:
-        late, partly_late = self.operator.late, self.operator.partly_late
+        late = self.operator.late
+        partly_late = self.operator.partly_late
         if self.on_late is not None:
             self.on_late()
         if late:
@@ -446,3 +485,7 @@ class OperatorStage:
 def delayed_ms(stream_time_ms: int, delay_ms: int | None) -> int:
     """The time of a stage; -1 before any record."""
     return max(-1, stream_time_ms - (delay_ms or 0))
+
+
+def _keep_all() -> None:
+    """In place of `shrink`, for an operator without a cache."""

@@ -7,11 +7,11 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from flowlog.client.direct.producer import Producer
+from flowlog.client.direct.producer import BODY_RECORDS, Producer
 from flowlog.records.batch import HEADER_BYTES
 from flowlog.records.native import codec
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.ports import Refused, SignedRows
+from flowlog.streams.ports import OUT_KEY, Refused, SignedRows
 
 
 class TopicBatches:
@@ -32,11 +32,13 @@ class TopicBatches:
     ) -> None:
         """`sticky_s`: how long rows without a key go to the same partition."""
         self.partition_count = partition_count
-        self._producer, self._topic = producer, topic
+        self._producer = producer
+        self._topic = topic
         self._body_bytes_max = record_bytes_max - HEADER_BYTES
         self._batcher = codec.Batcher(partition_count, min(batch_bytes, record_bytes_max))
         self._sticky_s = sticky_s
-        self._keyless, self._keyless_until_s = random.randrange(partition_count), 0.0
+        self._keyless = random.randrange(partition_count)
+        self._keyless_until_s = 0.0
 
     @property
     def size_bytes(self) -> int:
@@ -52,7 +54,7 @@ class TopicBatches:
         may_have_giant = self._batcher.size_bytes - before_bytes > self._body_bytes_max
         has_giant = False
         for body in self._batcher.take(may_have_giant):
-            if len(body[4]) > self._body_bytes_max:  # It is one row.
+            if len(body[BODY_RECORDS]) > self._body_bytes_max:  # It is one row.
                 has_giant = True
             else:
                 self._producer.add(self._topic, body)
@@ -65,11 +67,12 @@ class TopicBatches:
 
     def _giants(self, rows: Sequence[Any]) -> list[Refused]:
         """The rows that are too large even for a batch of their own, each with its error."""
-        batcher, refused = codec.Batcher(1, 1), []
+        batcher = codec.Batcher(1, 1)
+        refused = []
         for row in rows:
             batcher.add([row], 0, 0)
             if (size_bytes := batcher.size_bytes) > self._body_bytes_max:
-                key = row[0].encode() if isinstance(row[0], str) else row[0]
+                key = row[OUT_KEY].encode() if isinstance(row[OUT_KEY], str) else row[OUT_KEY]
                 error: Exception = RecordTooLargeError(self._topic, HEADER_BYTES + size_bytes, key)
                 refused.append((error, row))
             batcher.take(True)

@@ -5,7 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.ports import BY_KEY, CommitRefusedError, Committed, GiveUp, OutRow, Refused
+from flowlog.streams.ports import (
+    BY_KEY,
+    OUT_KEY,
+    OUT_VALUE,
+    CommitRefusedError,
+    Committed,
+    GiveUp,
+    OutRow,
+    Refused,
+)
 from flowlog.streams.state.entry import ChangelogRow
 
 from .cluster import RECORD_BYTES_MAX, TRANSACTION_TIMEOUT_S, MemoryCluster
@@ -22,7 +31,8 @@ class MemoryOutput:
     def __init__(
         self, cluster: MemoryCluster, machine: Machine, transactional_id: str, writer: str
     ) -> None:
-        self.transactional_id, self._writer = transactional_id, writer
+        self.transactional_id = transactional_id
+        self._writer = writer
         self._cluster = cluster
         self._machine = machine
         self._epoch = cluster.fence(self.transactional_id) if transactional_id else 0
@@ -54,7 +64,8 @@ class MemoryOutput:
         if transaction is None:
             self._cluster.commit_offsets(group, offsets)
         else:
-            transaction.group, transaction.offsets = group, list(offsets)
+            transaction.offsets = list(offsets)
+            transaction.group = group
             self._machine.at("offsets")
             self._begin()
             self._end(is_aborted=False)
@@ -68,7 +79,8 @@ class MemoryOutput:
 
     def replace_failed_producer(self) -> None:
         if self._is_broken:
-            self._epoch, self._is_broken = self._cluster.fence(self.transactional_id), False
+            self._epoch = self._cluster.fence(self.transactional_id)
+            self._is_broken = False
 
     def end_transaction_of(self, transactional_id: str) -> None:
         self._cluster.fence(transactional_id)
@@ -118,7 +130,8 @@ class BufferedOutput:
     """Without one, tasks send after each batch, so rows keep the order in which they were made."""
 
     def __init__(self, cluster: MemoryCluster, machine: Machine, writer: str) -> None:
-        self._cluster, self._writer = cluster, writer
+        self._cluster = cluster
+        self._writer = writer
         self._machine = machine
         self._waiting: list[tuple[str, int, Sequence[OutRow]]] = []
 
@@ -168,9 +181,9 @@ def _by_size(
     refused: list[Refused] = []
     bytes_max = int(cluster.settings.get(topic, {}).get("max.message.bytes", RECORD_BYTES_MAX))
     for row in rows:
-        size_bytes = len(row[0] or b"") + len(row[1] or b"")
+        size_bytes = len(row[OUT_KEY] or b"") + len(row[OUT_VALUE] or b"")
         if size_bytes > bytes_max:
-            refused.append((RecordTooLargeError(topic, size_bytes, row[0]), row))
+            refused.append((RecordTooLargeError(topic, size_bytes, row[OUT_KEY]), row))
         else:
             accepted.append(row)
     return accepted, refused
