@@ -76,7 +76,7 @@ _SWITCH_OPTIONS = (
         "--accept-pending",
         "accepts_pending",
         is_flag=True,
-        help="Switch even if the versions have different timers or open sessions.",
+        help="Switch even if the versions have different timers or open windows.",
     ),
     click.option(
         "--accept-stale-rows",

@@ -84,7 +84,8 @@ def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply
             session.connection.execute(f"create macro {name}{body}")
     parameters = BoundParameters(session.connection, request.text, request.parameter_types)
     text = with_exact_casts(parameters.text)
-    system, tables = None, SystemTables(session, request.variables)
+    system = None
+    tables = SystemTables(session, request.variables)
     if may_use_system(text):
         from .system_queries import translate  # Its library takes long to import.
 
@@ -179,7 +180,8 @@ class _RowWriter:
         """`outputs` gives each column's name, type and expression, in place of DuckDB's."""
         self._outputs = outputs
         self.columns: list[PgColumn] = []
-        self._formats, self._is_system = formats, is_system
+        self._formats = formats
+        self._is_system = is_system
         self._forms: list[OutputForm] = []
 
     def select_list(self, names: list[str], types: list[Any]) -> str:
@@ -189,7 +191,9 @@ class _RowWriter:
         # Formats for another number of columns are from before a change, which the server reports.
         fits = len(self._formats) in (1, len(names))
         binary = are_binary(self._formats if fits else (), len(names))
-        self.columns, self._forms, parts = [], [], list[str]()
+        parts = list[str]()
+        self.columns = []
+        self._forms = []
         outputs = self._outputs() if self._outputs else self._own_outputs(names, types)
         for (name, sent, column), kind, is_binary in zip(outputs, types, binary, strict=True):
             modifier = -1 if self._outputs else type_modifier(kind)

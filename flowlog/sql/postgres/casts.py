@@ -21,7 +21,8 @@ def with_exact_casts(text: str) -> str:
     """The statement with FLOAT8 for a bare FLOAT. Raises `PgError` for a bare NUMERIC."""
     if not _NAME.search(text):
         return text
-    parts, position = list[str](), 0
+    parts = list[str]()
+    position = 0
     for token in _bare_types(text):
         if (name := unquoted(token[0]).lower()) != "float":
             raise PgError(

@@ -29,8 +29,10 @@ class ClientSocket:
         self.host = host
         self.deadline_s: float | None = None
         """For reading, on the monotonic clock."""
-        self._socket, self._send_timeout_s = connection, send_timeout_s
-        self._received, self._unsent = bytearray(), bytearray()
+        self._socket = connection
+        self._send_timeout_s = send_timeout_s
+        self._received = bytearray()
+        self._unsent = bytearray()
 
     @property
     def is_encrypted(self) -> bool:

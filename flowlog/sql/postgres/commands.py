@@ -98,7 +98,8 @@ class SessionCommands:
         statements: dict[str, Any],
         close_portals: Callable[[], None],
     ) -> None:
-        self._variables, self._statements = variables, statements
+        self._variables = variables
+        self._statements = statements
         self._close_portals = close_portals
         self._savepoints: list[_Savepoint] = []
         """The first, which has no name, is the start of the transaction."""
@@ -243,7 +244,8 @@ class SessionCommands:
     def _roll_back(self, number: int) -> None:
         del self._savepoints[number + 1 :]
         _, lasting, local = self._savepoints[number]
-        self._variables.lasting, self._variables.local = lasting.copy(), local.copy()
+        self._variables.lasting = lasting.copy()
+        self._variables.local = local.copy()
         self._has_failed = False
 
     def _end(self, *, commits: bool) -> str:

@@ -73,7 +73,9 @@ class PgConversation:
         listed_types: ListedTypes,
     ) -> None:
         self._listed_types = listed_types
-        self._client, self._variables, self._ask_child = client, variables, ask_child
+        self._client = client
+        self._variables = variables
+        self._ask_child = ask_child
         self._statements: dict[str, _PreparedStatement] = {}
         self._portals: dict[str, _Portal] = {}
         self._commands = SessionCommands(variables, self._statements, self._close_portals)
@@ -141,7 +143,8 @@ class PgConversation:
             self._run_portal(portal, 0)
 
     def _parse(self, fields: MessageFields) -> None:
-        name, (text, *others) = fields.text(), split_statements(fields.text())
+        name = fields.text()
+        text, *others = split_statements(fields.text())
         oids = [fields.integer() for _ in range(fields.count())]
         fields.end()
         if others:
@@ -158,7 +161,9 @@ class PgConversation:
         self._client.send(messages.PARSE_COMPLETE)
 
     def _bind(self, fields: MessageFields) -> None:
-        name, statement, formats = fields.text(), self._statement(fields.text()), fields.formats()
+        name = fields.text()
+        statement = self._statement(fields.text())
+        formats = fields.formats()
         data = [fields.value() for _ in range(fields.count())]
         result_formats = fields.formats()
         fields.end()
@@ -178,7 +183,8 @@ class PgConversation:
         is_portal, name = _target(fields)
         if is_portal:
             return self._describe_portal(self._portal(name))
-        statement, description = self._statement(name), messages.NO_DATA
+        statement = self._statement(name)
+        description = messages.NO_DATA
         if cursor := self._cursor_of(statement):
             description = messages.row_description(cursor.heading.columns)
         elif not is_command(statement.words):
@@ -199,7 +205,8 @@ class PgConversation:
         self._client.send(messages.row_description(portal.result.heading.columns, portal.formats))
 
     def _execute(self, fields: MessageFields) -> None:
-        portal, rows_max = self._portal(fields.text()), fields.integer()
+        portal = self._portal(fields.text())
+        rows_max = fields.integer()
         fields.end()
         self._run_portal(portal, max(rows_max, 0))
 
@@ -229,7 +236,8 @@ class PgConversation:
 
     def _transfer(self, portal: _Portal) -> str | None:
         """Run a COPY or a statement of a cursor, and return its tag. None for other statements."""
-        text, words = portal.statement.text, portal.statement.words
+        text = portal.statement.text
+        words = portal.statement.words
         match words if is_postgres(self._variables.lasting) else []:
             case ["copy", *_]:
                 return f"COPY {self._copy(portal, read_copy(text))}"
@@ -252,7 +260,8 @@ class PgConversation:
         A binary COPY has no types. Its client has asked for them before, perhaps on another
         connection, and would misread the rows if the records gave other types than a sample.
         """
-        inner, described = _inner_portal(portal, copy.query, copy.formats), None
+        inner = _inner_portal(portal, copy.query, copy.formats)
+        described = None
         if copy.form == "binary":
             with closing(self._start(_Portal(inner.statement, values=None))) as result:
                 described = _names_and_types(result.heading)
@@ -332,7 +341,8 @@ class PgConversation:
         return result
 
     def _park(self) -> None:
-        running, self._running = self._running, None
+        running = self._running
+        self._running = None
         if running is not None:
             sizes = [
                 portal.result.parked_bytes for portal in self._portals.values() if portal.result
@@ -381,7 +391,8 @@ def _inner_portal(outer: _Portal, query: str, formats: Sequence[int]) -> _Portal
 
 def _target(fields: MessageFields) -> tuple[bool, str]:
     """Whether a Describe or Close is about a portal, and the name."""
-    kind, name = fields.take(1), fields.text()
+    kind = fields.take(1)
+    name = fields.text()
     fields.end()
     if kind not in b"SP":
         raise PgError(SqlState.PROTOCOL_VIOLATION, "the message names no statement or portal")

@@ -74,7 +74,8 @@ class PgError(FlowlogError):
 
     def __init__(self, state: SqlState, message: str, hint: str = "", routine: str = "") -> None:
         super().__init__(message, code="SQL_ERROR", hint=hint)
-        self.state, self.routine = state, routine
+        self.state = state
+        self.routine = routine
 
 
 class FatalPgError(PgError):

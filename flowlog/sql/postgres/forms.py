@@ -59,7 +59,8 @@ def numeric_text(text: str) -> bytes:
 def numeric_binary(text: str) -> bytes:
     """Digits in base 10,000, after their count, the first one's weight, the sign and the scale."""
     whole, _, fraction = text.lstrip("-").partition(".")
-    number, digits = int(whole + fraction + "0" * (-len(fraction) % 4)), list[int]()
+    number = int(whole + fraction + "0" * (-len(fraction) % 4))
+    digits = list[int]()
     while number:
         number, digit = divmod(number, 10_000)
         digits.insert(0, digit)
@@ -201,7 +202,9 @@ def read_array(text: str) -> list[str | None]:
     """The elements in the text of an array of one dimension."""
     if (text := text.strip())[:1] + text[-1:] != "{}":
         raise ValueError
-    inner, position, found = text[1:-1], 0, list[str | None]()
+    inner = text[1:-1]
+    position = 0
+    found = list[str | None]()
     while position < len(inner):
         if (element := _ELEMENT.match(inner, position)) is None:
             raise ValueError
@@ -217,7 +220,9 @@ def read_array(text: str) -> list[str | None]:
 def read_binary_array(data: bytes) -> tuple[int, list[bytes | None]]:
     """The type of the elements, and the elements of its one dimension."""
     fields = MessageFields(data)
-    dimensions, _, oid = fields.integer(), fields.integer(), fields.integer()
+    dimensions = fields.integer()
+    _ = fields.integer()
+    oid = fields.integer()
     if dimensions not in (0, 1):
         raise ValueError
     count, _ = (fields.integer(), fields.integer()) if dimensions else (0, 0)

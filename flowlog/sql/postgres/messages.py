@@ -25,7 +25,8 @@ class MessageFields:
 
     def __init__(self, body: bytes) -> None:
         self.size_bytes = len(body)
-        self._body, self._position = body, 0
+        self._body = body
+        self._position = 0
 
     def take(self, size_bytes: int) -> bytes:
         if not 0 <= size_bytes <= len(self._body) - self._position:

@@ -35,7 +35,8 @@ class BoundParameters:
     """The parameters of one statement, by their numbers from 1. The methods raise `PgError`."""
 
     def __init__(self, connection: Any, text: str, oids: Sequence[int]) -> None:
-        self._connection, self._numbers = connection, range(1, len(oids) + 1)
+        self._connection = connection
+        self._numbers = range(1, len(oids) + 1)
         self._types: dict[int, PgType] = {}
         self._bound: set[int] = set()
         self._exact: set[int] = set()
@@ -46,7 +47,8 @@ class BoundParameters:
             elif oid not in _UNKNOWN_OIDS:
                 message = f"the type of parameter ${number} (OID {oid}) is not supported"
                 raise PgError(SqlState.NOT_SUPPORTED, message, "send the value as text")
-        parts, position = list[str](), 0
+        parts = list[str]()
+        position = 0
         for token in tokens(text):
             if token["parameter"]:
                 replacement, end = self._replacement(token)

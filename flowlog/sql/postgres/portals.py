@@ -88,7 +88,9 @@ class PortalResult:
 
     def close(self) -> None:
         self._replies.close()
-        self._rows, self._parked_count, self.parked_bytes = [], 0, 0
+        self._rows = []
+        self._parked_count = 0
+        self.parked_bytes = 0
         if self._file is not None:
             with suppress(OSError):  # A full disk fails the last flush too.
                 self._file.close()

@@ -16,7 +16,8 @@ class SearchPath:
     """The schemas of a connection's `search_path`, for one statement. Case does not matter."""
 
     def __init__(self, catalog: Catalog, variables: Mapping[str, str]) -> None:
-        self._catalog, self._given = catalog, searched_schemas(variables["search_path"])
+        self._catalog = catalog
+        self._given = searched_schemas(variables["search_path"])
 
     @cached_property
     def schemas(self) -> list[str]:

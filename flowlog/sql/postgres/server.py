@@ -76,7 +76,9 @@ class SqlServer:
         self.port: int = self._listener.getsockname()[1]
         shown = join_address("localhost" if host in ANY_ADDRESS else host, self.port)
         self.url = f"postgresql://{shown}/flowlog"
-        self._decoding, self._limits, self._dialect = decoding, limits, dialect
+        self._decoding = decoding
+        self._limits = limits
+        self._dialect = dialect
         self._pool = LockedPool(limits.queries, limits.memory_bytes)
         self._lock = threading.Lock()
         self._threads: dict[ClientSocket, threading.Thread] = {}
@@ -100,7 +102,8 @@ class SqlServer:
         """Running statements end with an error."""
         self._is_closing = True
         self._listener.close()
-        threads, deadline_s = self._threads.copy(), time.monotonic() + _STOP_WAIT_S
+        threads = self._threads.copy()
+        deadline_s = time.monotonic() + _STOP_WAIT_S
         for conversation in self._conversations.copy().values():
             conversation.cancel()
         for client in threads:

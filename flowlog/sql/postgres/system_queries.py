@@ -114,7 +114,8 @@ def _with_own_names(text: str) -> Iterator[str]:
     position = skip_count = 0
     for n, token in enumerate(found):
         before, word, after, following = words[n : n + 4]
-        gap, position = text[position : token.start()], token.end()
+        gap = text[position : token.start()]
+        position = token.end()
         if skip_count:
             skip_count -= 1
             continue
@@ -226,7 +227,8 @@ def _is_empty(source: Any) -> bool:
 
 def _simplify_if_empty(select: Any) -> None:
     """A query of indexes, triggers and the like has no rows, whichever functions it calls."""
-    joins, first = select.args.get("joins") or [], select.args.get("from_")
+    joins = select.args.get("joins") or []
+    first = select.args.get("from_")
     if not first or select.is_star or any(joined.side in ("RIGHT", "FULL") for joined in joins):
         return
     aggregates = any(call.parent_select is select for call in select.find_all(exp.AggFunc))
@@ -273,7 +275,8 @@ def _for_duckdb(node: Any) -> Any:
 
 
 def _cast(node: Any) -> Any:
-    value, name = node.this, node.to.sql("postgres").lower()
+    value = node.this
+    name = node.to.sql("postgres").lower()
     if name in ("regclass", "regnamespace", "regtype"):
         found = _call(f"to_{name}", value)
         outer = node.parent

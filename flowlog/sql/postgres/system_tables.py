@@ -243,7 +243,8 @@ class SystemTables:
     """The catalogue for one statement. It lists what SHOW TABLES lists."""
 
     def __init__(self, session: Session, variables: Mapping[str, str]) -> None:
-        self._session, self._connection = session, session.connection
+        self._session = session
+        self._connection = session.connection
         self._variables = variables
         self._made: set[str] = set()
         self.listed_types: dict[str, int] = {}
@@ -253,7 +254,8 @@ class SystemTables:
     def create(self, text: str) -> None:
         """Make what a translated statement uses. The tables have no rows yet."""
         if not self._made:  # The arguments of a table function cannot have a subquery.
-            names, values = list(self._variables), list(self._variables.values())
+            names = list(self._variables)
+            values = list(self._variables.values())
             self._connection.execute("set variable settings = map(?, ?)", [names, values])
             self._connection.execute(
                 f"set variable topics = '{self._schema}'; set variable path = ['{self._schema}']"
@@ -275,7 +277,8 @@ class SystemTables:
         """A query with all of the table's columns, in PostgreSQL's order."""
         if name == KEYWORDS:
             return query
-        given, columns = self._connection.sql(query).columns, system_tables()[name].columns
+        given = self._connection.sql(query).columns
+        columns = system_tables()[name].columns
         assert set(given) <= {column.name for column in columns}, (name, given)
         outputs = (
             f"{quoted(column.name) if column.name in given else _default(column)}"

@@ -42,7 +42,9 @@ def _comment_end(text: str, start: int) -> int:
 
 def split_statements(text: str) -> list[str]:
     """A text without statements gives one empty statement."""
-    found, start, end = [], 0, 0
+    found = []
+    start = 0
+    end = 0
     for token in tokens(text):
         if token[0] == ";":
             found.append(text[start:end])

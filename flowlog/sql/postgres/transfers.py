@@ -89,13 +89,16 @@ class CopyWriter:
     """
 
     def __init__(self, copy: CopyOut, columns: Sequence[PgColumn]) -> None:
-        self._copy, self._pending = copy, copy.start(columns)
+        self._copy = copy
+        self._pending = copy.start(columns)
         self.start = messages.copy_start(len(columns), is_binary=copy.form == "binary")
         if copy.has_header:
-            self.start, self._pending = self.start + messages.copy_data(self._pending), b""
+            self.start = self.start + messages.copy_data(self._pending)
+            self._pending = b""
 
     def row(self, data_row: bytes) -> bytes:
-        data, self._pending = self._pending + self._copy.row(data_row), b""
+        data = self._pending + self._copy.row(data_row)
+        self._pending = b""
         return messages.copy_data(data)
 
     def end(self) -> bytes:

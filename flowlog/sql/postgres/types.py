@@ -54,7 +54,8 @@ class PgType:
 
 
 def _number(oid: int, array_oid: int, name: str, sql_name: str, layout: str) -> PgType:
-    packing, is_float = struct.Struct(f"!{layout}"), layout in "fd"
+    packing = struct.Struct(f"!{layout}")
+    is_float = layout in "fd"
     return PgType(
         *(oid, array_oid, name, sql_name, sql_name, packing.size),
         text=OutputForm(forms.float_text if is_float else str.encode),

@@ -132,11 +132,13 @@ class SessionVariables:
         )
 
     def reset(self) -> None:
-        self.lasting, self.local = self._initial.copy(), {}
+        self.lasting = self._initial.copy()
+        self.local = {}
 
     def take_changes(self) -> dict[str, str]:
         """The settings that clients follow, if the client does not have their values yet."""
-        before, current = self._reported, self.current
+        before = self._reported
+        current = self.current
         self._reported = {name: current[name.lower()] for name in _REPORTED}
         return {name: value for name, value in self._reported.items() if before.get(name) != value}
 

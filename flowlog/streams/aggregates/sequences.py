@@ -61,7 +61,8 @@ class Lag:
     def step(self, value: Any, count: State[bytes], values: Entries) -> Any:
         number = _NUMBER.unpack(count.value)[0] if count.value else 0
         earlier = values.get(place := number % self.distance)
-        values[place], count.value = self.serde.encode(value), _NUMBER.pack(number + 1)
+        values[place] = self.serde.encode(value)
+        count.value = _NUMBER.pack(number + 1)
         return value, None if earlier is None else self.serde.decode(earlier)
 
 
@@ -81,7 +82,9 @@ class _Frame:
 
     def __init__(self, of: Aggregated, stored: bytes | None, entries: Entries | None) -> None:
         """Without `entries`, no record ever leaves it."""
-        self._ready, self._serde, self._entries = of.ready, of.serde, entries
+        self._ready = of.ready
+        self._serde = of.serde
+        self._entries = entries
         self.first, self._middle, self.end = _FRAME.unpack_from(stored) if stored else (0, 0, 0)
         self._back = self._serde.decode(stored[_FRAME.size :]) if stored else of.ready.init()
 
@@ -114,7 +117,8 @@ class _Frame:
                 entry = entries[number]
                 later = self._ready.merge(self._serde.decode(entry[_NUMBER.size :]), later)
                 entries[number] = entry[: _NUMBER.size] + self._serde.encode(later)
-            self._middle, self._back = self.end, self._ready.init()
+            self._middle = self.end
+            self._back = self._ready.init()
 
     def result(self) -> Any:
         if self._entries is None or self.first == self._middle:
@@ -224,6 +228,7 @@ class Range(Aggregated):
                     frame.add(peers[later], ctx.timestamp)
                 except Exception as error:
                     errors[later] = error
+            # At once: if the result raises, the state must stay as it was.
             state.value, peers.result, peers.errors = frame.encode(), frame.result(), errors
         if place in peers.errors:
             raise peers.errors[place]

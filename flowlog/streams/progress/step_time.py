@@ -102,7 +102,8 @@ class StepTime:
             self.advance(self._least_ms + self._delay_ms)
         else:
             self.advance(self._period_ms - self._lag_ms)
-        self._period_ms, self._least_ms = max(stream_time_ms, self._input_ms), EVERYTHING
+        self._period_ms = max(stream_time_ms, self._input_ms)
+        self._least_ms = EVERYTHING
 
     def catch_up(self, stream_time_ms: int) -> None:
         """Wait for no producer any more, because all input up to this time is silent."""

@@ -62,7 +62,9 @@ class InputClock:
     def __init__(self, topic: InputTopic, time_ms: int, *, may_be_backdated: bool = False) -> None:
         """`may_be_backdated`: a step may give its records earlier times, which only the first one shows."""
         self._may_be_backdated = may_be_backdated
-        self.topic, self.progress, self.time_ms = topic, topic.progress, time_ms
+        self.topic = topic
+        self.progress = topic.progress
+        self.time_ms = time_ms
         self.cap_ms = -1
         """How far the next batch may move stream time."""
 

@@ -177,7 +177,8 @@ class SessionRecords:
         if name is None or name[-SPAN_BYTES:-START_BYTES] != NEW_ROWS:
             return [record]
         ends = self._ends[partition]
-        key, start = (name[:-SPAN_BYTES], name[-START_BYTES:])
+        key = name[:-SPAN_BYTES]
+        start = name[-START_BYTES:]
         if value is None:
             return [(key + pack_start(ends.pop(name, end_ms)) + start, None, end_ms)]
         before_ms = ends.pop(name, _HEAD.unpack_from(value)[1])

@@ -427,7 +427,8 @@ class _Planner:
             _computed(f"pair {code}", code.replace("y", "{0}").replace("x", "{1}"), HUGEINT, y, x)
             for code in ("y", "x", "y * y", "x * x", "y * x")
         ]
-        count, sums = self.count(terms[0]), (self._keep(Sum, term, HUGEINT) for term in terms)
+        count = self.count(terms[0])
+        sums = (self._keep(Sum, term, HUGEINT) for term in terms)
         measure = _computed(name, partial(_related, name, y_unit, x_unit), DOUBLE, count, *sums)
         return call("case", call(">", count, constant(int(name.endswith("_samp")))), measure)
 

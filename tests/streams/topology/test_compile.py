@@ -117,7 +117,12 @@ def test_a_topology_is_described_as_plain_data() -> None:
         "changelog": "shop-line-stats-changelog",
         "key": "str",
         "value": "int",
-        "window": {"size_ms": 60_000, "grace_ms": 10_000, "retention_ms": 86_400_000},
+        "window": {
+            "size_ms": 60_000,
+            "grace_ms": 10_000,
+            "retention_ms": 86_400_000,
+            "time_per_key": False,
+        },
         "sub_topology": 2,
     }
 

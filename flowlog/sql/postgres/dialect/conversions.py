@@ -162,10 +162,8 @@ def unify(values: Sequence[Value], place: str) -> list[Value]:
     if kind.lstrip("_") != "numeric":
         return converted
     scales = {value.scale for value in converted if not value.sql.startswith("null::")} or {0}
-    scale, varies = (
-        max(scales),
-        len(scales) > 1 or any(value.has_varying_scale for value in converted),
-    )
+    scale = max(scales)
+    varies = len(scales) > 1 or any(value.has_varying_scale for value in converted)
     return [
         Value(f"{value.sql}::{duckdb_type(kind, scale)}", kind, scale, varies)
         for value in converted

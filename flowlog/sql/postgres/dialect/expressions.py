@@ -84,7 +84,8 @@ class Expressions:
     """A translator of the expressions of one scope. The methods raise `PgError`."""
 
     def __init__(self, statement: Statement, scope: Scope) -> None:
-        self._statement, self._scope = statement, scope
+        self._statement = statement
+        self._scope = scope
         self._subquery_names: dict[int, str] = {}
 
     def value(self, node: Any) -> Value:
@@ -284,17 +285,21 @@ class Expressions:
         return Value(f"({sql})", "bool")
 
     def _comparison(self, operator: str, node: Any) -> Value:
-        left, right = self.value(node.this), node.expression
+        left = self.value(node.this)
+        right = node.expression
         if isinstance(right, exp.Any | exp.All):
-            quantifier, operand = right.key, right.this
+            quantifier = right.key
+            operand = right.this
         elif isinstance(right, exp.Anonymous) and name_of(right) == "all" and right.expressions:
-            quantifier, operand = "all", right.expressions[0]
+            quantifier = "all"
+            operand = right.expressions[0]
         else:
             operands = comparable([left, self.value(right)], operator.upper())
             return Value(f"({f' {operator} '.join(operands)})", "bool")
         if isinstance(operand, exp.Query):
             return Value(f"({self._with_rows(operator, quantifier, left, operand)})", "bool")
-        left, array = known(left), self.value(operand)
+        left = known(left)
+        array = self.value(operand)
         if array.type == UNKNOWN and not left.type.startswith("_"):
             array = convert(array, f"_{left.type}")
         if not array.type.startswith("_"):
@@ -317,7 +322,8 @@ class Expressions:
         return rows
 
     def _case(self, node: Any) -> Value:
-        branches, default = node.args["ifs"], node.args.get("default")
+        branches = node.args["ifs"]
+        default = node.args.get("default")
         if node.this is None:
             conditions = [self.condition(branch.this) for branch in branches]
         else:
@@ -330,7 +336,8 @@ class Expressions:
         return last.with_sql(f"(case {' '.join(whens)} else {last.sql} end)")
 
     def _cast(self, node: Any) -> Value:
-        kind, value = _type_of(node.to), self.value(node.this)
+        kind = _type_of(node.to)
+        value = self.value(node.this)
         sizes = [
             parameter.name
             for parameter in node.to.expressions
@@ -348,7 +355,8 @@ class Expressions:
 
     def _collated(self, node: Any) -> Value:
         """Texts are always compared and sorted as in "C". Elsewhere, it would change what a letter is."""
-        place, name = node.parent, node.expression.sql("postgres")
+        place = node.parent
+        name = node.expression.sql("postgres")
         while isinstance(place, exp.Paren):
             place = place.parent
         is_compared = isinstance(place, (*_COMPARISONS, exp.In, exp.Between, exp.Ordered))
@@ -359,14 +367,16 @@ class Expressions:
         return value
 
     def _element(self, node: Any) -> Value:
-        array, index = self.value(node.this), self.value(node.expressions[0])
+        array = self.value(node.this)
+        index = self.value(node.expressions[0])
         if not array.type.startswith("_") or index.type not in INTEGERS:
             raise unsupported(f"the subscript in {shown(node)}")
         sql = fill("case when @1 > 0 then @0[@1] end", f"({array.sql})", index.sql)
         return array.with_sql(sql, array.type[1:])
 
     def _json_field(self, node: Any) -> Value:
-        value, key = self.value(node.this), node.expression
+        value = self.value(node.this)
+        key = node.expression
         if value.type != "json":
             message = f"{shown(node.this)} is of type {type_name(value.type)}, and not json"
             raise PgError(SqlState.NO_FUNCTION, message)
@@ -389,18 +399,27 @@ class Expressions:
         return texts.json_at(value, path, as_text=as_text)
 
     def _call(self, node: Any, *, allows_rows: bool = False) -> Value:
-        whole, over, only, order, ordered = node, "", "", "", None
+        whole = node
+        over = ""
+        only = ""
+        order = ""
+        ordered = None
         if isinstance(node, exp.Window):
-            over, node = f" over ({self._window(node)})", node.this
+            over = f" over ({self._window(node)})"
+            node = node.this
         if isinstance(node, exp.Filter):
-            only, node = f" filter (where {self.condition(node.expression.this)})", node.this
+            only = f" filter (where {self.condition(node.expression.this)})"
+            node = node.this
         if isinstance(node, exp.WithinGroup):
-            ordered, node = node.expression.expressions, node.this
+            ordered = node.expression.expressions
+            node = node.this
         if not isinstance(node, exp.Anonymous):
             raise unsupported(shown(whole))
-        name, operands = name_of(node), list(node.expressions)
+        name = name_of(node)
+        operands = list(node.expressions)
         if operands and isinstance(last := operands[-1], exp.Order):
-            order, operands[-1] = f" order by {self._order(last)}", last.this
+            order = f" order by {self._order(last)}"
+            operands[-1] = last.this
         if is_distinct := bool(operands) and isinstance(operands[0], exp.Distinct):
             operands[:1] = operands[0].expressions
         if name == "count" and not operands:

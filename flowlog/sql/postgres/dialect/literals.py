@@ -147,7 +147,9 @@ def _moment(text: str, kind: str) -> str:
 
 def interval_parts(text: str) -> IntervalParts:
     """Parse the text of an interval. Raises `PgError`."""
-    text, position, total = text.strip().lower(), 0, [Fraction(0)] * 3
+    text = text.strip().lower()
+    position = 0
+    total = [Fraction(0)] * 3
     while part := _INTERVAL_PART.match(text, position):
         sign, hours, minutes, seconds, count, unit = part.groups()
         if hours:

@@ -99,7 +99,9 @@ def divide(left: Value, right: Value) -> Value:
 
 def _quotient_scale(left: Value, right: Value) -> str:
     """PostgreSQL aims at 16 digits, which it estimates from the first digits in base 10,000."""
-    weights, firsts, scales = [], [], []
+    weights = []
+    firsts = []
+    scales = []
     for place, value in ("@0", left), ("@1", right):
         digits = f"abs({place})::varchar"
         magnitude = f"(length({digits}) + {39 - value.scale})"  # 40 keeps it positive.

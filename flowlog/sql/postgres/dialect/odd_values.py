@@ -31,7 +31,8 @@ def check_odd_values(sources: Iterable[Source], text: str) -> None:
             name = str(caveat.path[0])
             uses = (use for use in parse(text).find_all(exp.Column) if _name_of(use) == name)
             if not all(_is_harmless(use, is_number=caveat.looks_like == "number") for use in uses):
-                (pattern, kind), column = _FORMS[caveat.looks_like], f"{quoted(name)}::text"
+                pattern, kind = _FORMS[caveat.looks_like]
+                column = f"{quoted(name)}::text"
                 raise PgError(
                     SqlState.TYPE_MISMATCH,
                     f"{caveat.text(source.name)}, and would be compared as text",

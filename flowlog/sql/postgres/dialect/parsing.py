@@ -147,7 +147,8 @@ def _prepared(text: str) -> Iterator[str]:
     position = skip_count = 0
     for n, token in enumerate(found):
         before, word, after, following = words[n : n + 4]
-        gap, position = " " * (token.start() > position), token.end()
+        gap = " " * (token.start() > position)
+        position = token.end()
         if skip_count:
             skip_count -= 1
         elif (word, after) == ("pg_catalog", "."):
@@ -195,7 +196,8 @@ def _check(node: Any) -> None:
     is_nested_join = node.args.get("joins") and not isinstance(node, exp.Select)
     if is_nested_join and (not isinstance(node.parent, exp.Subquery) or node.parent.alias):
         raise unsupported(f"the nested join {shown(node)}", "put it in parentheses")
-    level, outer = _LEVELS.get(type(node)), _LEVELS.get(type(node.parent))
+    level = _LEVELS.get(type(node))
+    outer = _LEVELS.get(type(node.parent))
     if level is None or outer is None or node.arg_key == "expressions":
         return
     if level < outer or (level == outer and node.arg_key != "this"):

@@ -85,7 +85,8 @@ def _unambiguous(pattern: Value) -> str:
 def _regex(source: str, flags: str = "") -> str:
     """As a literal. In PostgreSQL a dot also matches a line's end."""
     if source.startswith("(?i)"):
-        source, flags = source[4:], "i"
+        source = source[4:]
+        flags = "i"
     return string(f"(?s{flags}){''.join(map(_regex_part, _REGEX_PART.findall(source)))}")
 
 

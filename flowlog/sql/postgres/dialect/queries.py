@@ -45,7 +45,8 @@ class Translator:
         self.inferred_types: dict[int, str] = {}
         self.reads_outer_name = False
         """Whether a subquery has taken a name without a table for a column of an outer query."""
-        self._find_table, self._parameters = find_table, parameters
+        self._find_table = find_table
+        self._parameters = parameters
         self._numbers = count(1)
 
     def parameter(self, number: int) -> Value:
@@ -65,7 +66,8 @@ class Translator:
             return self._values(node, outer)
         if not isinstance(node, exp.Select | exp.SetOperation):
             raise unsupported(f"{shown(node)} in place of a query")
-        scope, definitions = Scope(outer), []
+        scope = Scope(outer)
+        definitions = []
         for cte in node.ctes:
             rows = self.query(cte.this, scope)
             definitions.append(f"{(name := self._alias())} as ({rows.sql})")
@@ -117,7 +119,8 @@ class Translator:
         return Rows(sql + _order_by(node, columns, None), columns)
 
     def _select(self, node: Any, scope: Scope) -> Rows:
-        part, expressions = node.args.get, Expressions(self, scope)
+        part = node.args.get
+        expressions = Expressions(self, scope)
         clauses = ""
         if source := part("from_"):
             tables, scope.columns = self._joined(source.this, part("joins"), scope)
@@ -149,7 +152,8 @@ class Translator:
         )
 
     def _limits(self, node: Any, outer: Scope) -> str:
-        expressions, sql = Expressions(self, Scope(outer)), ""
+        expressions = Expressions(self, Scope(outer))
+        sql = ""
         if isinstance(limit := node.args.get("limit"), exp.Fetch):
             sql = f" limit {expressions.row_count(limit.args.get('count') or exp.convert(1))}"
         elif limit and not (
@@ -182,13 +186,16 @@ class Translator:
             elif join.side or join.kind:
                 raise PgError(SqlState.SYNTAX, "syntax error: a join needs ON or USING")
             else:
-                sql, start = f"{sql}, {item}", len(columns)
+                sql = f"{sql}, {item}"
+                start = len(columns)
             columns += right
         return sql, columns
 
     def _from_item(self, node: Any, scope: Scope) -> tuple[str, list[NamedValue]]:
         """Its SQL and its columns. It also enters its name in the scope."""
-        alias, own, name = node.args.get("alias"), self._alias(), ""
+        alias = node.args.get("alias")
+        own = self._alias()
+        name = ""
         if isinstance(node, exp.Subquery) and not alias and _has_joins(node.this):
             sql, columns = self._joined(node.this, node.this.args["joins"], scope)
             return f"({sql})", columns
@@ -205,16 +212,19 @@ class Translator:
                 rows = self.query(node.this, scope)
             else:
                 rows = self.query(node, Scope(scope.outer, scope.ctes))
-            sql, columns = f"({rows.sql})", _columns_of(rows, own)
+            sql = f"({rows.sql})"
+            columns = _columns_of(rows, own)
         if alias:
-            name, columns = name_of(alias.this), _renamed(columns, alias)
+            name = name_of(alias.this)
+            columns = _renamed(columns, alias)
         if name in scope.tables:
             raise PgError(SqlState.BAD_QUERY, f"FROM has two tables called {name!r}")
         scope.tables[name or own] = columns
         return f"{sql} as {own}", list(columns)
 
     def _named_table(self, node: Any, scope: Scope, alias: str) -> tuple[str, list[NamedValue]]:
-        schema, name = node.args.get("db"), name_of(node.this)
+        schema = node.args.get("db")
+        name = name_of(node.this)
         for enclosing in () if schema else scope.outwards():
             if name in enclosing.ctes:
                 return enclosing.ctes[name].sql, _columns_of(enclosing.ctes[name], alias)
@@ -258,7 +268,9 @@ def _using(
     join: Any, left: list[NamedValue], right: list[NamedValue]
 ) -> tuple[str, list[NamedValue]]:
     """The condition, and the columns of the join."""
-    names, conditions, merged = list(map(name_of, join.args["using"])), [], []
+    names = list(map(name_of, join.args["using"]))
+    conditions = []
+    merged = []
     for name in names:
         pair = []
         for side in left, right:

@@ -355,7 +355,8 @@ def _sum(call: Aggregate, value: Value) -> Value:
 
 
 def _average(call: Aggregate, value: Value) -> Value:
-    total, count = _sum(call, value), f"nullif({call('count', value.sql)}, 0)"
+    total = _sum(call, value)
+    count = f"nullif({call('count', value.sql)}, 0)"
     if value.type == "interval":
         return value.with_sql(f"({total.sql} / {count}::double)")
     return numbers.divide(total, numbers.from_units(count))

@@ -79,7 +79,9 @@ class TranslatedStatement:
     def __init__(
         self, connection: Any, query: Query, text: str, path: SearchPath | None = None
     ) -> None:
-        self._connection, self._query, self._text = connection, query, text
+        self._connection = connection
+        self._query = query
+        self._text = text
         self._path = path
         self._parameters: dict[int, Value | None] = {}
         self._columns: list[NamedValue] = []
@@ -143,7 +145,8 @@ class TranslatedStatement:
             sampled = [source for source in self._query.catalog.topics if source.is_sampled]
             if not (found.reads_outer_name and sampled):
                 check_odd_values(self._query.catalog.sources.values(), self._text)
-                self._columns, self._tables = found.columns, list(found.tables.values())
+                self._columns = found.columns
+                self._tables = list(found.tables.values())
                 return found
             for topic in sampled:  # The name may be that of a rare field of the inner topic.
                 topic.learn_all()
@@ -203,7 +206,8 @@ class TranslatedStatement:
         schema = None if name[0] in (None, PUBLIC, MAIN) else name[0]
         if name[0] is None and self._path:
             schema = self._path.app_of(name[1])
-        catalog, wanted = self._query.catalog, [(schema or MAIN).lower(), name[1].lower()]
+        catalog = self._query.catalog
+        wanted = [(schema or MAIN).lower(), name[1].lower()]
         while True:
             for place, source in catalog.sources.items():
                 if [part.lower() for part in place] == wanted:

@@ -29,7 +29,8 @@ def concat_ws(*values: Value) -> Value:
 
 
 def format_text(pattern: Value, *values: Value) -> Value:
-    parts, left = ["''"], list(values)
+    parts = ["''"]
+    left = list(values)
     for part in re.findall(r"(?s)%.?|[^%]+", pattern.text_of_constant("a format")):
         if part == "%s":
             if not left:

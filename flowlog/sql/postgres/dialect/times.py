@@ -157,7 +157,9 @@ def _zone(zone: Value) -> str:
 
 
 def to_char(value: Value, pattern: Value) -> Value:
-    text, position, parts = pattern.text_of_constant("a format of to_char"), 0, []
+    text = pattern.text_of_constant("a format of to_char")
+    position = 0
+    parts = []
     while position < len(text):
         if (found := _PATTERN.match(text, position)) is None:
             raise unsupported(f"the pattern {text[position:]!r} of to_char")

@@ -68,7 +68,8 @@ def _add_exactly(total: Any, rest: list[float], value: Any) -> tuple[Any, list[f
     rounded = total + value
     if not isinstance(rounded, float) or not isfinite(total):
         return rounded, rest
-    terms, parts = [total, *rest, value], []
+    terms = [total, *rest, value]
+    parts = []
     while part := _nearest_float(terms):
         parts.append(part)
         terms.append(-part)

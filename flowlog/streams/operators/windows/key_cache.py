@@ -66,7 +66,9 @@ class KeyCache:
         """By key, the time that says whether its next record is late."""
         self.listed_count = 0
         self.writes = PendingWrites()
-        self._store, self._window, self._on_load = store, window, on_load
+        self._store = store
+        self._window = window
+        self._on_load = on_load
         self._seen_step_ms = seen_step_ms
         is_grid = isinstance(window, GridWindow)
         self._step_ms = window.every_ms if isinstance(window, GridWindow) else 1
@@ -108,7 +110,8 @@ class KeyCache:
 
     def _summary(self, time: KeyTime) -> Summary:
         """All that a key's row must get right. So a busy key's row is written once for each window."""
-        wait_ms, step_ms = self._wait_ms, self._step_ms
+        wait_ms = self._wait_ms
+        step_ms = self._step_ms
         return (
             time.latest_ms // step_ms,
             (time.latest_ms - wait_ms) // step_ms,
@@ -159,7 +162,8 @@ class KeyCache:
         for times in list(cached.listed):
             self.unlist_window(key, cached, times)
         self.writes.delete(KEY_ROWS + key, cached.time.latest_ms)
-        self.keys[key], self.times[key] = CachedKey(KeyTime()), -1
+        self.keys[key] = CachedKey(KeyTime())
+        self.times[key] = -1
 
     def evict(self, kept: Collection[bytes | None]) -> list[bytes]:
         """Drop all other keys from memory, and return them. Their changes must be stored."""

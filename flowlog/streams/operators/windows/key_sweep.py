@@ -65,8 +65,11 @@ class KeySweep:
         """The greatest time of any key. Its owner keeps it current."""
         self.new_count = 0
         """The windows that were added since the last scan of windows began. Its owner counts them."""
-        self._store, self._window, self._cache = store, window, cache
-        self._needed_ms, self._wall_clock = needed_ms, wall_clock
+        self._store = store
+        self._window = window
+        self._cache = cache
+        self._needed_ms = needed_ms
+        self._wall_clock = wall_clock
         self._gone_ms = gone_after_ms(window)
         self._saved = self._summary()
         self._key_cursor: bytes | None = None
@@ -82,7 +85,8 @@ class KeySweep:
 
     def note_records(self) -> None:
         """Note that the partition has had records since the last commit."""
-        times, wall_ms = self.times, self._wall_clock()
+        times = self.times
+        wall_ms = self._wall_clock()
         if times.wall_ms:
             times.active_ms += min(max(0, wall_ms - times.wall_ms), self._gone_ms // 2)
         times.wall_ms = wall_ms
@@ -102,7 +106,8 @@ class KeySweep:
 
     def gone_keys(self, limit: int, busy: Collection[bytes | None]) -> Iterator[tuple[bytes, bool]]:
         """Among the next keys those that have gone, and whether they are to be forgotten."""
-        times, step_ms = self.times, self._gone_ms // CHECKS_PER_RETENTION
+        times = self.times
+        step_ms = self._gone_ms // CHECKS_PER_RETENTION
         if self._key_cursor is None:
             if times.active_ms < times.checked_ms + step_ms:
                 return
@@ -112,7 +117,8 @@ class KeySweep:
         if self._key_cursor is None:
             times.checked_ms = times.active_ms
         for row_key, stored in rows:
-            key, time = row_key[len(KEY_ROWS) :], key_time_in(stored)
+            key = row_key[len(KEY_ROWS) :]
+            time = key_time_in(stored)
             # The stored moment may be earlier than the last record by one step.
             quiet_ms = times.active_ms - time.seen_ms - step_ms
             if quiet_ms >= self._gone_ms and key not in busy:
@@ -129,7 +135,8 @@ class KeySweep:
         if self._window_cursor is None:
             if not (self._has_forgotten or self._may_have_expired()):
                 return []
-            self._window_cursor, self._has_forgotten = b"", False
+            self._window_cursor = b""
+            self._has_forgotten = False
             self.new_count = self._kept_count = 0
         rows = list(islice(self._windows_from(self._window_cursor), limit))
         self._window_cursor = rows[-1][0] + b"\0" if len(rows) == limit else None

@@ -19,7 +19,7 @@ from typing import Final
 from flowlog.streams.operators.column_batch import Group
 from flowlog.streams.operators.group_fold import GroupUpdate
 from flowlog.streams.operators.operator import Operator, Results
-from flowlog.streams.operators.rows import LEFT, Row
+from flowlog.streams.operators.rows import LEFT, ROW_KEY, ROW_STREAM_TIME, ROW_TIMESTAMP, Row
 from flowlog.streams.state.entry import Flushed, Update
 from flowlog.streams.state.store import Store
 from flowlog.streams.windows.key_times import (
@@ -40,8 +40,8 @@ from .windowed import WindowedFold
 
 _WAITING_KEY_BYTES: Final = 150
 _SPARE_ENTRIES: Final = 1_000
-_key_of: Final = itemgetter(0)
-_time_of: Final = itemgetter(2)
+_key_of: Final = itemgetter(ROW_KEY)
+_time_of: Final = itemgetter(ROW_TIMESTAMP)
 
 
 class Judged(int):
@@ -71,12 +71,16 @@ class KeyTimeTable(Operator):
             has_held_input: an earlier step holds records back, so no key may get beyond stream time.
         """
         super().__init__(table.cache_entries)
-        self.late, self.partly_late = table.late, table.partly_late
+        self.late = table.late
+        self.partly_late = table.partly_late
         self.wants_long_batches = table.wants_long_batches
         self.has_one_partition = has_one_partition and not has_held_input
-        self._store, self._table, self._window = store, table, window
+        self._store = store
+        self._table = table
+        self._window = window
         self._layout = window_layout(window)
-        self._emits_on_close, self._has_held_input = emits_on_close, has_held_input
+        self._emits_on_close = emits_on_close
+        self._has_held_input = has_held_input
         self._lists_windows = emits_on_close or isinstance(window, SpanWindow)
         self._cache = KeyCache(
             store,
@@ -107,7 +111,8 @@ class KeyTimeTable(Operator):
     def _find_unfinished(self) -> None:
         """Find the keys that an earlier task has not moved, emitted or closed."""
         for row_key, stored in self._store.scan(KEY_ROWS, KEY_ROWS_END):
-            key, time = row_key[len(KEY_ROWS) :], key_time_in(stored)
+            key = row_key[len(KEY_ROWS) :]
+            time = key_time_in(stored)
             self._sweep.latest_ms = max(self._sweep.latest_ms, time.latest_ms)
             if self._cache.closes_more(time.time_ms, time.latest_ms):
                 self._uncollected[key] = time.latest_ms
@@ -149,7 +154,7 @@ class KeyTimeTable(Operator):
     def judged(self, row: Row, clock_ms: int) -> Row:
         """A row for `process` whose record `clocks_of` has had already."""
         self._has_judged_rows = True
-        return *row[:4], Judged(clock_ms)
+        return *row[:ROW_STREAM_TIME], Judged(clock_ms)
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
@@ -158,8 +163,10 @@ class KeyTimeTable(Operator):
         note()
         if self._has_judged_rows:
             self._has_judged_rows = False
-            pairs = zip(rows, clocks, strict=True)
-            clocks = [row[4] if type(row[4]) is Judged else clock_ms for row, clock_ms in pairs]
+            pairs = zip((row[ROW_STREAM_TIME] for row in rows), clocks, strict=True)
+            clocks = [
+                given_ms if type(given_ms) is Judged else clock_ms for given_ms, clock_ms in pairs
+            ]
         timed = [
             (key, value, time_ms, message, clock_ms)
             for (key, value, time_ms, message, _), clock_ms in zip(rows, clocks, strict=True)
@@ -204,7 +211,8 @@ class KeyTimeTable(Operator):
         Both times are on the clock of `idle_close`. Call it regularly.
         """
         assert self._unstamped is not None, "the table has idle_close"
-        since, count = self._idle_since, len(self._closing)
+        since = self._idle_since
+        count = len(self._closing)
         for key in self._unstamped:
             if key is not None:
                 since.pop(key, None)
@@ -229,7 +237,8 @@ class KeyTimeTable(Operator):
 
     def flush(self) -> Flushed:
         """Encode what changed since the last flush, and close windows."""
-        folded, busy = self._table.flush(), self._busy
+        folded = self._table.flush()
+        busy = self._busy
         limit = self.step_rows + len(folded.changes)
         if busy:
             self._sweep.note_records()
@@ -247,15 +256,16 @@ class KeyTimeTable(Operator):
         flushed.changes += folded.changes + own.changes
         flushed.changelog += folded.changelog
         flushed.changelog += [
-            (changelog_key(row_key), *row[1:])
-            for (row_key, _), row in zip(own.changes, own.changelog, strict=True)
+            (changelog_key(row_key), value, time_ms)
+            for (row_key, _), (_, value, time_ms) in zip(own.changes, own.changelog, strict=True)
         ]
         self._busy = set()
         return flushed
 
     def _sweep_step(self, limit: int, folded: Flushed) -> Flushed:
         """Go on with the scans for retention, and return the deletes of windows."""
-        flushed, cache = Flushed(), self._cache
+        flushed = Flushed()
+        cache = self._cache
         if expired := set(self._sweep.expired_windows(limit)):
             expired -= dict(folded.changes).keys()  # A forgotten key has returned.
         for row_key in sorted(expired):
@@ -275,17 +285,21 @@ class KeyTimeTable(Operator):
 
     def _note_windows(self, folded: Flushed) -> None:
         """Learn each key's latest record and its open windows from what the table writes."""
-        cache, size = self._cache, times_bytes(self._window)
+        cache = self._cache
+        size = times_bytes(self._window)
         has_ends = isinstance(self._window, CustomWindow)
         start_at = size - START_BYTES
-        for (row_key, stored), logged in zip(folded.changes, folded.changelog, strict=True):
+        for (row_key, stored), (_, _, time_ms) in zip(
+            folded.changes, folded.changelog, strict=True
+        ):
             if has_ends and row_key >= WINDOWS_END:
                 continue
-            key, times = row_key[size:], row_key[:size]
+            key = row_key[size:]
+            times = row_key[:size]
             cached = cache.keys[key]
-            if logged[2] > cached.time.latest_ms:
+            if time_ms > cached.time.latest_ms:
                 self._sweep.new_count += int.from_bytes(times[start_at:]) > cached.time.latest_ms
-                cached.time.latest_ms = logged[2]
+                cached.time.latest_ms = time_ms
             if not self._lists_windows:
                 continue
             if stored is None and times in cached.listed:
@@ -308,20 +322,23 @@ class KeyTimeTable(Operator):
             return set()
         if self._capped and self._now_ms > self._capped_at_ms:
             _merge_times(self._capped, into=self._due)
-            self._capped, self._capped_at_ms = {}, self._now_ms
+            self._capped = {}
+            self._capped_at_ms = self._now_ms
         if self.has_ended:
             self._close_all(busy)
         due = {key: self._due.pop(key) for key in list(islice(self._due, limit))}
         closing = set(islice(self._closing, limit))
         self._closing -= closing
-        cache, keys = self._cache, due.keys() | closing
+        cache = self._cache
+        keys = due.keys() | closing
         cache.load(keys)
         for key in keys:
             time = cache.keys[key].time
             if key in closing:
                 time_ms = all_closed_ms(self._window, time.latest_ms)
             elif (time_ms := due[key]) > self._now_ms and self._has_held_input:
-                self._capped[key], time_ms = time_ms, self._now_ms
+                self._capped[key] = time_ms
+                time_ms = self._now_ms
             time.time_ms = cache.times[key] = max(time.time_ms, time_ms)
         return keys
 
@@ -350,15 +367,18 @@ class KeyTimeTable(Operator):
         values = dict(folded.changes)
         unread = [row_key for _, row_key in closed if row_key not in values]
         values.update(zip(unread, self._store.get_many(unread), strict=True))
-        final, emitted_key = self._table.final_update, self._layout.emitted_key
+        final = self._table.final_update
+        emitted_key = self._layout.emitted_key
         return [final(emitted_key(row_key), values[row_key] or b"") for _, row_key in closed]
 
     def _close_key(
         self, key: bytes, cached: CachedKey, closed: list[tuple[int, bytes]], limit: int
     ) -> None:
         """Add a key's windows to `closed` while there is room, and unlist those that are not needed."""
-        time, needed_ms = cached.time, self._table.needed_ms
-        before_ms, time.emitted_ms = time.emitted_ms, time.time_ms
+        time = cached.time
+        needed_ms = self._table.needed_ms
+        before_ms = time.emitted_ms
+        time.emitted_ms = time.time_ms
         passed = [(at_ms, times) for times, at_ms in cached.listed.items() if at_ms <= time.time_ms]
         passed.sort()
         if self._emits_on_close:
@@ -381,7 +401,8 @@ class KeyTimeTable(Operator):
 
     def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: evict what does not fit."""
-        cache, table = self._cache, self._table
+        cache = self._cache
+        table = self._table
         # Nothing tells the table that a window has closed, so its cache must not grow far beyond the open ones.
         open_count = len(cache.keys) + cache.listed_count + table.flushed_count
         table.cache_entries = min(self.cache_entries // 2, 4 * open_count + _SPARE_ENTRIES)

@@ -27,7 +27,7 @@ from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.functions.signatures import Form
-from flowlog.streams.operators.rows import Record
+from flowlog.streams.operators.rows import ROW_KEY, Record
 from flowlog.streams.runtime.calls.attempts import Attempts, Item, copies_of
 from flowlog.streams.runtime.calls.batching import Batcher
 from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, as_result
@@ -235,7 +235,7 @@ class AsyncStage(CallQueue):
     def _take_end(self, call: Call, record: OpenRecord) -> None:
         record.is_called = True
         record.is_done = True
-        key = record.row[0]
+        key = record.row[ROW_KEY]
         if self._update_calls.get(key) is call:
             del self._update_calls[key]
         if isinstance(call.result, BaseException):

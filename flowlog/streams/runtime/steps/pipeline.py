@@ -319,7 +319,8 @@ class Pipeline:
     def apply_holds(self) -> None:
         """Give the stages the times that `Holds` has for them now; the others follow the task's again."""
         for stage in self.operator_stages:
-            holds, node = self._holds, stage.node
+            holds = self._holds
+            node = stage.node
             stage.hold(held_ms=holds.held_times.get(node), end_ms=holds.end_times.get(node))
 
     def set_join_time(self, time_ms: int | None) -> None:
@@ -587,7 +588,8 @@ class Pipeline:
         return self._ids[step]
 
     def _async_stage(self, node: MapNode) -> TaskStage:
-        tools, pulse = self.call_tools(node), self._around.pulse
+        tools = self.call_tools(node)
+        pulse = self._around.pulse
         return AsyncStage(node, tools, pulse, has_stored=self.calls.has_stored(node))
 
     def call_tools(self, node: Node) -> CallTools:

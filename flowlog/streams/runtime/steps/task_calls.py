@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import TYPE_CHECKING
 
+from flowlog.streams.operators.rows import ROW_TIMESTAMP
 from flowlog.streams.progress.mark_writer import CallHold
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.results.cause_writer import writes_causes
@@ -66,7 +67,9 @@ class TaskCalls:
         self.may_share_messages: Callable[[], bool] = lambda: False
         """See `QueueRules`; that job decides too."""
         self.leave_by_s = self._start_until_s = inf
-        self._topology, self._sub_topology, self._pool = topology, sub_topology, pool
+        self._topology = topology
+        self._sub_topology = sub_topology
+        self._pool = pool
         self._one_by_one = {
             source.topic.name for source in sub_topology.sources if source.is_one_by_one
         }
@@ -77,7 +80,8 @@ class TaskCalls:
                     self._calls_before.setdefault(later, []).append(stage.node)
 
     def bind(self, queues: Sequence[CallQueue], pulse: Pulse) -> None:
-        topology, sub_topology = self._topology, self._sub_topology
+        topology = self._topology
+        sub_topology = self._sub_topology
         self.stages = [
             queue for queue in queues if queue.may_suspend and queue.node not in topology.off
         ]
@@ -99,7 +103,8 @@ class TaskCalls:
         self.held = _held_steps(sub_topology, self.stages)
 
     def _rules_of(self, queue: CallQueue, *, goes_past: bool) -> QueueRules:
-        node, sub_topology = queue.node, self._sub_topology
+        node = queue.node
+        sub_topology = self._sub_topology
         writers = {written.node for written in sub_topology.writes}
         later = steps_behind(sub_topology, node)
         is_counted = any(RecordIds("", step).is_numbered for step in later) or any(
@@ -226,7 +231,7 @@ class TaskCalls:
         if step not in self.queues or not self.queues[step].records:
             return None
         oldest = next(iter(self.queues[step].records.values()))
-        return CallHold(oldest.hold_ms, oldest.row[2], oldest.since_s)
+        return CallHold(oldest.hold_ms, oldest.row[ROW_TIMESTAMP], oldest.since_s)
 
     def settled_offsets(self, steps: Sequence[Node], offsets: Mapping[str, int]) -> dict[str, int]:
         """The offsets below which no record waits in these steps, if the task has read up to `offsets`."""
@@ -261,7 +266,8 @@ class TaskCalls:
         """
         if self.leave_by_s < inf:
             return
-        self.leave_by_s, self._start_until_s = end_s, (self._pool.now_s() + end_s) / 2
+        self._start_until_s = (self._pool.now_s() + end_s) / 2
+        self.leave_by_s = end_s
         for stage in self.stages:
             stage.leave_by_s = end_s
         for ahead in self.look_aheads.values():

@@ -27,7 +27,8 @@ class KeyTimesShare(Share):
 
     def __init__(self, task: Task, stages: list[OperatorStage], arrival_s: float) -> None:
         super().__init__(task)
-        self._stages, self._arrival_s = stages, arrival_s
+        self._stages = stages
+        self._arrival_s = arrival_s
         self._collected: list[KeyTimeTable] = []
         self._written_s = -inf
         """The records of the collected keys were written by this time."""
@@ -59,11 +60,13 @@ class KeyTimesShare(Share):
             self._collected = [
                 table for table in self._tables() if not table.is_held and table.collect()
             ]
-            self._written_s, self._offsets = progress.taken_s, None
+            self._written_s = progress.taken_s
+            self._offsets = None
         if self._collected and self._has_earlier_input():
             for table in self._collected:
                 table.release()
-            self._collected, progress.needs_commit = [], True
+            self._collected = []
+            progress.needs_commit = True
         self.written()
 
     def _has_earlier_input(self) -> bool:
@@ -86,11 +89,13 @@ class KeyTimesShare(Share):
 
         `idle_tables`: those whose whole task is idle. Only then has an earlier step emitted all it holds.
         """
-        task, progress = self.task, self.task.progress
+        task = self.task
+        progress = self.task.progress
         processed_s = min(progress.processed_s, task.calls.oldest_s)
         clock_ms = progress.idleness.clock_ms
         for stage in self._stages:
-            node, table = stage.node, stage.operator
+            node = stage.node
+            table = stage.operator
             if node.idle_close_ms is None or not isinstance(table, KeyTimeTable):
                 continue
             is_known = processed_s > -inf and not progress.inputs.awaits_producers
