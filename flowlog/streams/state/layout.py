@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
+from itertools import chain
 from typing import Final, NamedTuple, Protocol
 
 from .entry import ChangelogRow, Flushed, unpack_value
@@ -90,6 +91,14 @@ class RowKind:
         return self.begin <= row_key and (self.end is None or row_key < self.end)
 
 
+def scan_kinds(
+    store: Store, kinds: Iterable[RowKind], first_key: bytes = b""
+) -> Iterator[tuple[bytes, bytes]]:
+    """The stored rows of these kinds, from a key on."""
+    ahead = (kind for kind in kinds if kind.end is None or first_key < kind.end)
+    return chain.from_iterable(store.scan(max(first_key, kind.begin), kind.end) for kind in ahead)
+
+
 def prefixed_rows(name: str, prefix: bytes, expiry: Expiry) -> RowKind:
     """One row for each key: the prefix, and then the key."""
     return RowKind(name, KeyAfter(len(prefix)), expiry, prefix, prefix_end(prefix))
@@ -128,7 +137,7 @@ class StoreLayout:
     """The description of a store, which lists all its kinds of row. Their ranges do not overlap.
 
     main: the rows that readers see, if the store is a table.
-    hidden: more rows with states like those, which lie right behind them.
+    hidden: more rows with states like those, which have greater keys.
     others: the operator's own entries.
     changelog: the keys in the changelog; None if they are the same.
     emitted: the keys of the `main` rows in the outputs; None if they only lack the prefix `begin`.
@@ -146,12 +155,12 @@ class StoreLayout:
 
     @property
     def kinds(self) -> tuple[RowKind, ...]:
-        return self.main, *filter(None, [self.hidden]), *self.others
+        return *self.states, *self.others
 
     @property
-    def states(self) -> tuple[bytes, bytes | None]:
-        """Where the rows with a state begin and end."""
-        return self.main.begin, (self.hidden or self.main).end
+    def states(self) -> tuple[RowKind, ...]:
+        """The kinds of row that have a state, in the order of their keys."""
+        return (self.main,) if self.hidden is None else (self.main, self.hidden)
 
     def kind_of(self, row_key: bytes) -> RowKind:
         for kind in self.kinds:

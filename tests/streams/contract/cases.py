@@ -100,6 +100,7 @@ class Case:
     folds_columns: a backlog must reach its tables as columns, and not record by record.
     stragglers_h: in each part of the input, how many hours some events are behind their key's last.
     keeps_erased_key: the stores that may have the bytes of an erased key for a while.
+    has_time_per_key: only a key's own records close its windows.
     """
 
     name: str
@@ -110,6 +111,7 @@ class Case:
     folds_columns: bool = False
     stragglers_h: tuple[int, int, int] = (0, 0, 0)
     keeps_erased_key: tuple[str, ...] = ()
+    has_time_per_key: bool = False
 
 
 CASES = {}
@@ -165,6 +167,31 @@ for kind, window in WINDOWS.items():
     # Only without `by` is the time at which a task takes an event known, and so what is late.
     case(partial(windows, window), name=kind, stragglers_h=(4, 2, 2))
     case(partial(windows, window), name=kind, by=[True], stragglers_h=(2, 2, 2))
+
+
+PER_KEY = KEPT | {"time_per_key": True}
+WINDOWS_PER_KEY = {
+    "hopping": fl.hopping("12h", every="30m", **PER_KEY),  # More are open than a key's row lists.
+    "sliding": fl.sliding("6h", **PER_KEY),
+    "session": fl.session("5h", **PER_KEY),
+    "custom": fl.custom_windows(shifts, longest="8h", **PER_KEY),
+}
+
+
+def windows_per_key(window, kit):
+    yield kit.fold("commit", window=window)
+    yield kit.fold("close", window=window, emit="close")
+    yield kit.total("totals", window=window, emit="close")
+
+
+for kind, window in WINDOWS_PER_KEY.items():
+    case(
+        partial(windows_per_key, window),
+        name=f"{kind}_per_key",
+        by=[kind == "session"],
+        stragglers_h=(2 if kind == "session" else 4, 2, 2),
+        has_time_per_key=True,
+    )
 
 
 @case(by=BOTH, folds_columns=True, stragglers_h=(2, 2, 2))

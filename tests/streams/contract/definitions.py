@@ -1,7 +1,7 @@
 """What an app of the contract stores about itself, as JSON. Rewording any of it would stop users' apps.
 
-`definitions.json` was written by release 0.3.0, and its entries for gathered views by 0.5.0. To add a new
-case, run this with the first release that has it:
+`definitions.json` was written by release 0.3.0, its entries for gathered views by 0.5.0, and those for
+a time per key by 0.6.0. To add a new case, run this with the first release that has it:
 
     python -m tests.streams.contract.definitions CASE...
 """

@@ -125,9 +125,11 @@ class Scenario(ExitStack):
         return tables | dict(self.outputs())
 
     def send_closing_records(self):
+        is_per_key = self.case.has_time_per_key
+        keys = [*BEATS, *KEYS, ERASED] if is_per_key else BEATS
         for days in 100, 101:
-            self.beat(END_MS + days * 24 * HOUR)
-        self.check_stores(is_over=True)
+            self.beat(END_MS + days * 24 * HOUR, keys)
+        self.check_stores(is_over=not is_per_key)
         if self.is_backlog and self.case.folds_columns and codec is not None:
             assert self.column_batches
 
@@ -201,11 +203,11 @@ class Scenario(ExitStack):
         value = None if number is None else encode(Event(number, OTHER.get(key, key)))
         self.simulation.write(topic, (key.encode(), value, time_ms, None, None))
 
-    def beat(self, time_ms):
+    def beat(self, time_ms, keys=BEATS):
         self.finish_input()
         self.clock.jump_to(time_ms)
         for topic in self._topics:
-            for key in BEATS:
+            for key in keys:
                 self.write(time_ms, topic, key, 0)
         self.settle()
 

@@ -35,6 +35,7 @@ BY_DEFAULT = {
     "calendar_by-repartition-live",
     "hopping_rows-erasure-backlog",
     "session-erasure-live",
+    "session_per_key_by-repartition-live",
     "sliding-migration-live",
     "steps_with_state-erasure-live",
     "stream_joins-repartition-backlog",

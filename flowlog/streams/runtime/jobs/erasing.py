@@ -45,7 +45,7 @@ class RowSearch:
             if (row_keys := node.layout.row_keys_of(kind, keys)) is not None:
                 self.found[node] += row_keys
             else:
-                self._scans.append((node, RowScan(store, RowCursor(), kind.begin, kind.end)))
+                self._scans.append((node, RowScan(store, RowCursor(), kind)))
 
     def advance(self, is_over: IsOver) -> bool:
         """Search for a while; return whether the search is complete."""

@@ -11,7 +11,7 @@ from itertools import chain, islice
 from typing import Final
 
 from flowlog.streams.state.entry import Update
-from flowlog.streams.state.layout import Retention
+from flowlog.streams.state.layout import Retention, RowKind, scan_kinds
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import RowCursor
 from flowlog.streams.topology.graph.nodes import StoreNode
@@ -25,21 +25,24 @@ CHUNK_ROWS: Final = 128
 
 
 class RowScan:
-    """A resumable scan of the keys of a store, from a cursor on."""
+    """A resumable scan of some kinds of a store's rows, or by default of all, from a cursor on."""
 
-    def __init__(
-        self, store: Store, cursor: RowCursor, begin: bytes = b"", end: bytes | None = None
-    ) -> None:
+    def __init__(self, store: Store, cursor: RowCursor, *kinds: RowKind) -> None:
         self._store = store
-        self._end = end
+        self._kinds = kinds
         self._head = cursor.head
         self._count = cursor.count
-        self.next_key = max(begin, cursor.head)
+        self.next_key = max(kinds[0].begin, cursor.head) if kinds else cursor.head
         """All keys below it have been read."""
-        for key, _ in islice(store.scan(self.next_key, end), cursor.count):
+        for key, _ in islice(self._unread_rows(), cursor.count):
             if key[:CURSOR_BYTES] == cursor.head:
                 self.next_key = key + b"\0"
         self.is_done = False
+
+    def _unread_rows(self) -> Iterator[tuple[bytes, bytes]]:
+        if self._kinds:
+            return scan_kinds(self._store, self._kinds, self.next_key)
+        return self._store.scan(self.next_key, None)
 
     @property
     def cursor(self) -> RowCursor:
@@ -51,7 +54,7 @@ class RowScan:
 
     def chunks(self, is_over: IsOver) -> Iterator[list[tuple[bytes, bytes]]]:
         """Like `batch`, in lists. The first ones are short, because rows may be large or slow."""
-        rows = self._store.scan(self.next_key, self._end)
+        rows = self._unread_rows()
         count = 0
         size_bytes = 0
         while chunk := list(islice(rows, min(count + 1, CHUNK_ROWS, BATCH_ROWS - count))):
@@ -83,7 +86,7 @@ class StoredRows:
 
     def scan(self, cursor: RowCursor) -> RowScan:
         """A scan of the rows, without the operator's internal entries."""
-        return RowScan(self._store, cursor, self._layout.main.begin, self._layout.main.end)
+        return RowScan(self._store, cursor, self._layout.main)
 
     def update(self, at: bytes, stored: bytes) -> Update:
         """A stored row as a new one. `at` is its key in the store."""

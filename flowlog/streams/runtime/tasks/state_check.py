@@ -33,6 +33,7 @@ from flowlog.streams.refusals import (
 )
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.state.layout import scan_kinds
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.stored.changelog import start_over
 from flowlog.streams.stored.due_walks import due_walks, resumed_walk
@@ -285,7 +286,7 @@ class StateCheck:
         Raises:
             StateError: STATE_TYPE_CHANGED.
         """
-        for _, stored in store.scan(*node.layout.states):
+        for _, stored in scan_kinds(store, node.layout.states):
             state = unpack_value(stored)[1]
             node.stored_serde(self._topology.app).decode(state)
             new = node.columns_not_in(state)
@@ -303,7 +304,7 @@ class StateCheck:
     def _check_all_states(self, node: UserStateNode, store: Store) -> None:
         """Raises StateError, STATE_TYPE_CHANGED, unless the new type reads each of them."""
         decode = node.stored_serde(self._topology.app).decode
-        for _, stored in store.scan(*node.layout.states):
+        for _, stored in scan_kinds(store, node.layout.states):
             decode(unpack_value(stored)[1])
 
     def _check_keys(self, node: StoreNode, store: Store, form: str) -> None:
