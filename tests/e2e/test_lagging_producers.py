@@ -1,10 +1,11 @@
 """Two real workers give the batch answer while a producer lags or pauses."""
 
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from uuid import uuid4
 
 import pytest
+from confluent_kafka import Producer
 
 import flowlog as fl
 from flowlog.testing.broker_process import BrokerProcess
@@ -156,3 +157,31 @@ def test_no_click_is_late_if_the_worker_is_back_before_a_producer(tmp_path, tran
                 client.caught_up()
                 assert client.get(total, "all") == {"clicks": 6}
         assert worker.error is None
+
+
+@pytest.mark.parametrize("transport", ["direct", "librdkafka"])
+def test_windows_close_while_a_producer_aborts_all_its_transactions(
+    each_broker, tmp_path, transport
+):
+    name, app = new_app(wait="1s")
+    topic = f"{name}-clicks"
+    clicks = app.topic(topic, value=int).by(str, name="page")
+    total = total_of(app, clicks.count(name="counts", window=fl.tumbling("500ms"), emit="close"))
+    failing = Producer({"bootstrap.servers": each_broker.bootstrap, "transactional.id": name})
+    failing.init_transactions(30)
+    with (
+        closing(failing),
+        two_workers(app, each_broker.bootstrap, tmp_path, transport=transport) as client,
+        producing(each_broker.bootstrap) as producer,
+    ):
+        for number, time_ms in rounds(600):
+            producer.produce(topic, "1", partition=0, timestamp=time_ms)
+            if not number:
+                producer.produce(topic, "1", partition=1, timestamp=time_ms)
+            failing.begin_transaction()
+            failing.produce(topic, "1", partition=1, timestamp=time_ms)
+            failing.flush(30)
+            failing.abort_transaction(30)
+            if (client.get(total, "all") or {"clicks": 0})["clicks"] > 20:
+                return
+        pytest.fail("no windows have closed")

@@ -174,3 +174,18 @@ def test_a_run_closes_its_windows_only_after_the_records_that_wait_for_calls():
     app.run_once()
     expected = [(total, True) for total in accumulate(DAYS)]
     assert [(window.value, window.closed) for _, window in days.rows()] == expected
+
+
+@pytest.mark.thorough
+def test_a_shop_whose_file_comes_later_has_its_own_time():
+    app = fl.App("shop", partitions=1)
+    window = fl.tumbling("1d", retention="30d", time_per_key=True)
+    days = add_source(app).count(name="days", window=window, emit="close")
+    app.run_once(data_dir="data")
+    Path("b.csv").write_text("at,shop,amount\n" + "2025-03-01T10:00:00Z,south,1\n" * 2)
+    app.run_once(data_dir="data")
+    found = sorted((key, one.value, one.closed) for key, one in days.rows())
+    assert found == [("north", 1, False), *[("north", 1, True)] * 11, ("south", 2, False)]
+    app.run_once()
+    found = sorted((key, one.value, one.closed) for key, one in days.rows())
+    assert found == [*[("north", 1, True)] * 12, ("south", 2, True)]

@@ -221,10 +221,10 @@ def test_windows_close_beside_a_partition_that_gets_only_aborted_transactions(
     assert results(live.run)[:35] == [2] + [1] * 34
 
 
-def merged_counts():
+def merged_counts(**options):
     app = fl.App("app", wait="10s")
     both = app.topic("in", value=int).merge(app.topic("other", value=int))
-    both.count(name="seen", window=fl.tumbling("1s"), emit="close").to("out")
+    both.count(name="seen", window=fl.tumbling("1s", **options), emit="close").to("out")
     return app
 
 
@@ -270,6 +270,14 @@ def test_a_stuck_clock_is_named_with_its_key_and_stopping_it_lets_windows_close(
         live.send(FIRST, second)
     assert len(results(live.run)) > 70
     assert not any(task.stuck for task in Reporter().report(live.run.session).tasks)
+
+
+def test_with_a_time_per_key_a_stuck_clock_holds_up_no_other_key(start, caplog):
+    live = Live(start_all(start, merged_counts(time_per_key=True)))
+    stuck_sensor(live, OTHER, 0, 70)
+    assert results(live.run)[:65] == [1] * 65
+    assert not caplog.messages
+    assert not list(check_time(reading(tasks=Reporter().report(live.run.session).tasks)))
 
 
 def test_daily_timestamps_in_all_partitions_get_no_warning(start, caplog):
