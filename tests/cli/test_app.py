@@ -185,6 +185,12 @@ def test_a_reset_says_where_it_begins_and_how_many_records_go(
     assert re.search(r"to the end deletes up to [1-9].* own topics, and skips up to [1-9]", err)
 
 
+def test_a_reset_names_the_topics_that_keep_old_rows(ran: Shop, run: Run) -> None:
+    ran.change("    return total + cost\n", '    return total + cost\n\n\nspent.to("spending")\n')
+    err = run("-b", ran.bootstrap, "app", "reset", ran.file, "--dry-run")[2]
+    assert "must match its table. Tables write to spending" in err
+
+
 def test_an_app_without_offsets_is_reset_by_name_and_gives_up_its_state(
     ran: Shop, ask: Ask
 ) -> None:

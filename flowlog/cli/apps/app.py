@@ -260,9 +260,12 @@ def reset_command(
             f"warning: windows and joins that span {position} lack their earlier records, and are"
             " written that way. Tables of topics keep all rows"
         )
+    tables = topology.tables() if topology else ()
+    outputs = sorted({topic.name for _, table in tables for topic in table.sink_topics})
     chosen.note(
         "output topics keep their old records, including rows that the app no longer computes:"
         " delete a topic that must match its table"
+        + (f". Tables write to {', '.join(outputs)}" if outputs else "")
     )
     if erased := erasure_warning(facts):
         chosen.note(f"warning: {erased}. flowlog app rebuild does not write them")

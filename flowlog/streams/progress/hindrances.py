@@ -28,8 +28,8 @@ _STALLED: Final = "windows and timers of task %s wait for %s. %s"
 _HINTS: Final = {
     Reason.HOLDING_WRITER: "It gets no input, but has open windows, unmatched records or timers: set"
     " idle_close= on that step, or put by= before it",
-    Reason.WRITER: "It sends nothing newer: do its producers lag, is its worker missing or stuck, or"
-    " has the leader of its input failed?",
+    Reason.WRITER: "It sends nothing newer: do its producers lag or have a stuck clock, is its worker"
+    " missing or stuck, or has the leader of its input failed? See flowlog doctor",
     Reason.SLOW_INPUT: "Do its producers lag, or is their clock wrong?",
 }
 _OVERFLOW: Final = (

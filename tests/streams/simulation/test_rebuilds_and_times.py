@@ -77,7 +77,9 @@ def test_a_rebuild_switches_the_option_on_under_another_name():
         lines.send(b"b", HOUR, HOUR + 1_000)
         lines.send(b"a", 0, 1_000, 1_100)
         assert lines.counts() == [(b"b", 3_600, 1)]
-        with pytest.raises(StateError, match="twice or never") as refusal:
+        with pytest.raises(
+            StateError, match="the new one has .*time_per_key.*twice or never"
+        ) as refusal:
             lines.rebuild(line_counts(2, time_per_key=True))
         assert "rename the step" in refusal.value.hint
         lines.rebuild(line_counts(2, name="key-counts", time_per_key=True))

@@ -66,7 +66,7 @@ def correction_gaps(topology: Topology, earlier: Inventory, kept: Collection[str
         if table is None:
             yield f"{node.name} has another kind of keys, so its old rows are not deleted from {topics}"
         elif table.has_other_windows:
-            yield f"windows that are past the retention of {node.name} keep their old size in {topics}"
+            yield f"windows that are past the retention of {node.name} keep their old size and values in {topics}"
         elif (node.window or node.window_of_rows) and node.name not in kept:
             yield f"windows that are past the retention of {node.name} keep their old values in {topics}; with a longer retention=, more of them are corrected"
 

@@ -455,11 +455,16 @@ def _refuse_wall_timers(live: Definition, version: int, kept: Collection[str]) -
 
 def check_same_timing(topology: Topology, live: Definition) -> None:
     """Raises StateError, CANNOT_REBUILD, if the versions would emit a result at different times."""
-    for change in compare(live, define(topology, {})):
+    new = define(topology, {})
+    for change in compare(live, new):
         if change.kind == "wiring" and is_delay(change.detail):
+            instead = " and ".join(filter(is_delay, new.stores[change.store].wiring))
+            difference = (
+                f"{change.detail}, but the new one {f'has {instead}' if instead else 'does not'}"
+            )
             raise StateError(
-                f"the live version of {change.store} has {change.detail}: results around the switch would be"
-                " written twice or never",
+                f"the live version of {change.store} has {difference}: results around the switch"
+                " would be written twice or never",
                 code="CANNOT_REBUILD",
                 hint="undo the change; or rename the step, if results around the switch may be missing or"
                 f" repeated; or keep the version, {RESET}",
