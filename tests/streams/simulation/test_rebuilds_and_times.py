@@ -78,7 +78,7 @@ def test_a_rebuild_switches_the_option_on_under_another_name():
         lines.send(b"a", 0, 1_000, 1_100)
         assert lines.counts() == [(b"b", 3_600, 1)]
         with pytest.raises(
-            StateError, match="the new one has .*time_per_key.*twice or never"
+            StateError, match=r"the new one has .*time_per_key.*twice or never"
         ) as refusal:
             lines.rebuild(line_counts(2, time_per_key=True))
         assert "rename the step" in refusal.value.hint
