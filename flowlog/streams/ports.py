@@ -215,7 +215,7 @@ class GroupInput(Protocol):
     def poll(self, timeout_s: float, *, limit: int = BATCH_RECORDS) -> Polled:
         """Return up to about `limit` messages, waiting only for the first."""
 
-    def gather(self, wait_s: float, *, limit: int) -> Polled:
+    def linger(self, wait_s: float, *, limit: int) -> Polled:
         """Like `poll`, but return what there is after the whole wait. That costs one fetch."""
 
     def keep_alive(self) -> None:

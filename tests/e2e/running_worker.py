@@ -93,7 +93,7 @@ class RunningWorker:
 
     def before_poll(self, action: Callable[[Any], None]) -> None:
         """Have the task thread call this with its `GroupInput`, which no other thread may use."""
-        reader, is_done = self.worker._session.links.input, threading.Event()
+        reader, is_done = self.worker._session.context.input, threading.Event()
 
         def poll(*arguments: Any, **options: Any) -> Any:
             del reader.poll

@@ -80,7 +80,7 @@ def test_a_worker_starts_without_a_match_and_reads_a_new_topic_from_its_first_re
     with RunningWorker(app, clicks.bootstrap, tmp_path, **latest) as running:
         address = running.worker.own_address
         with (
-            running.worker._session.links.matches._lock
+            running.worker._session.context.matches._lock
         ):  # The records are there before it sees the topic.
             clicks.create("eu", 2)
             clicks.send("eu", range(2), range(3))

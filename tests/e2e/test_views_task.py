@@ -63,7 +63,7 @@ def test_with_the_range_assignor_it_goes_to_the_worker_with_the_fewest_tasks(eac
         wanted = [[gather_topic(name), f"{name}-in"], [f"{name}-in"] * 2]
         wait_until(lambda: list(map(sorted, shares())) == wanted, "shared", explain=shares)
         fill(worker, bootstrap, name)
-        member = worker.worker._session.links.input.member_id()
+        member = worker.worker._session.context.input.member_id()
         others = [one for one in admin.members(name) if one.member_id != member]
         foreseen = worker.worker._session._next_tasks.on_joining(others, member)
         assert foreseen == set(worker.worker._session.tasks.running)

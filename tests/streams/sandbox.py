@@ -52,7 +52,7 @@ class Sandbox(LockstepWorker):
         session = self.session
         parts = [(topic, task.partition) for task in tasks for topic in task.topics]
         session.tasks.close(parts)
-        session.links.input.member.owned.difference_update(parts)
+        session.context.input.member.owned.difference_update(parts)
         for task in tasks if wipe_state else ():
             for name in task.stores:
                 del self._stores[name, task.partition]

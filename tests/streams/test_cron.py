@@ -266,7 +266,7 @@ def test_each_tick_runs_in_one_version_only(version, story):
 
     with hourly_app(note, version=version)[0].test() as t:
         for versions, hours in story:
-            t._worker.session.links.guard._log.versions = versions
+            t._worker.session.context.guard._log.versions = versions
             t.advance("1m")
             t.advance("59m")
             assert calls == hours

@@ -84,7 +84,7 @@ def rows_held_for(simulation, rate):
 def test_a_change_that_fits_holds_only_its_first_step_on_disk():
     with workers() as simulation:
         assert 0 < rows_held_for(simulation, 2) <= 6
-        memory = views_task(simulation).pipeline._around.memory
+        memory = views_task(simulation).pipeline._task_context.memory
         assert all(use.step != "a large change" for use in memory._uses.values())
 
 

@@ -160,7 +160,7 @@ def test_a_view_of_the_last_release_goes_on(monkeypatch, caplog):
 
 @pytest.mark.parametrize("tables", [(), ["report"]])
 def test_a_rebuild_counts_only_the_failures_that_stay(tables, monkeypatch):
-    delay_reports(monkeypatch, lambda job: job._links.guard.drain_request)
+    delay_reports(monkeypatch, lambda job: job._session_context.guard.drain_request)
     with made(PAIRS, on_error=fl.dlq())[0].test(partitions=2) as t:
         send(t, STANDING)
         with pytest.raises(StateError) as refusal:

@@ -7,7 +7,7 @@ typedef struct {
     /* The fields of a `JoinSide`: */
     int is_left, shares_own, shares_others;
     long long before_ms, after_ms, late_ms;
-    PyObject *join, *pulse, *encode, *decode, *decode_other, *between, *on_failure;
+    PyObject *join, *heartbeat, *encode, *decode, *decode_other, *between, *on_failure;
     PyTypeObject *stand_in;
 
     long long sequence, join_time_ms;
@@ -52,13 +52,13 @@ static inline PyObject *to_exact_bytes(PyObject *object) {
     return bytes;
 }
 
-static bool maybe_beat(PyObject *pulse) {
-    PyObject *flag = PyObject_GetAttr(pulse, is_due_name);
+static bool maybe_beat(PyObject *heartbeat) {
+    PyObject *flag = PyObject_GetAttr(heartbeat, is_due_name);
     if (flag == NULL) return false;
     bool is_due = flag == Py_True;
     Py_DECREF(flag);
     if (!is_due) return true;
-    PyObject *result = PyObject_CallMethod(pulse, "beat", NULL);
+    PyObject *result = PyObject_CallMethod(heartbeat, "beat", NULL);
     Py_XDECREF(result);
     return result != NULL;
 }
@@ -85,7 +85,7 @@ static bool add_result(Join *join, const Row *row, PyObject *result, long long p
 
 static bool join_pair(Join *join, Row *row, const BufferedRow *partner) {
     if (row->value == NULL && !(row->value = call(join->decode, row->encoded))) return false;
-    PyObject *other = maybe_beat(join->pulse) ? decode_partner(join, partner) : NULL;
+    PyObject *other = maybe_beat(join->heartbeat) ? decode_partner(join, partner) : NULL;
     if (other == NULL) return false;
     PyObject *pair[] = {join->is_left ? row->value : other, join->is_left ? other : row->value};
     PyObject *result = PyObject_Vectorcall(join->join, pair, 2, NULL);
@@ -200,7 +200,7 @@ static bool parse_join(PyObject *args, Join *join, PyObject **rows) {
                           &side, &join->sequence, &join_time, &join->cold_until_ms, &PyList_Type, &join->late) ||
         (join_time != Py_None && !to_number(join_time, &join->join_time_ms)) ||
         !PyArg_ParseTuple(side, "pppLLLOOOOOOOO!", &join->is_left, &join->shares_own, &join->shares_others,
-                          &join->before_ms, &join->after_ms, &join->late_ms, &join->join, &join->pulse,
+                          &join->before_ms, &join->after_ms, &join->late_ms, &join->join, &join->heartbeat,
                           &join->encode, &join->decode, &join->decode_other, &join->between, &join->on_failure,
                           &PyType_Type, &join->stand_in))
         return false;

@@ -492,7 +492,7 @@ class _StatesNode(KeyedFoldNode):
             return aggregate.model.apply(state, _read_back(aggregate.model, event), current)
 
         fold = super()._unchecked_fold(context)
-        return replace(fold, function=context.pulse.before(apply), bind=bind, may_repeat=False)
+        return replace(fold, function=context.heartbeat.before(apply), bind=bind, may_repeat=False)
 
 
 def _applied(model: Model, state: Any, event: Any) -> Any:

@@ -81,15 +81,15 @@ class Fold:
         )
 
 
-_NO_PULSE: Final = SimpleNamespace(is_due=False)
+_NO_HEARTBEAT: Final = SimpleNamespace(is_due=False)
 
 
 def inlined(function: Callable[[Any, Any], Any]) -> tuple[Callable[[Any, Any], Any], Any]:
-    """The function without the wrapper of `Pulse.before`, and that pulse.
+    """The function without the wrapper of `StepHeartbeat.before`, and that heartbeat.
 
-    A loop that checks the pulse itself before each call saves a call for each record.
+    A loop that checks the heartbeat itself before each call saves a call for each record.
     """
-    return getattr(function, "__dict__", {}).get("inlined") or (function, _NO_PULSE)
+    return getattr(function, "__dict__", {}).get("inlined") or (function, _NO_HEARTBEAT)
 
 
 def count(name: str) -> Fold:

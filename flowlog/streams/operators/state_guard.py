@@ -153,7 +153,7 @@ class StateGuard:
         entries_of: EntriesOf,
         outcome: Callable[[], Folded] | None,
     ) -> list[Any]:
-        function, pulse = inlined(fold.function)
+        function, heartbeat = inlined(fold.function)
         states: dict[Entry, Any] = {}
         failed_keys: set[bytes] = set()
         ended_keys: set[bytes | None] = {None}
@@ -175,8 +175,8 @@ class StateGuard:
                         if entry not in states:
                             self.save(entry)
                             states[entry] = entry.value
-                        if pulse.is_due:
-                            pulse.beat()
+                        if heartbeat.is_due:
+                            heartbeat.beat()
                         state = states[entry]
                         state = function(fold.init() if state is UNSET else state, value)
                         if state is None:

@@ -21,7 +21,7 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.topology.topology import TaskId
 
-from .links import Links
+from .session_context import SessionContext
 
 log: Final = logging.getLogger("flowlog.streams.commit")
 
@@ -50,12 +50,12 @@ class CommitCheck:
     Used by the task thread only.
     """
 
-    def __init__(self, links: Links) -> None:
-        self._reader = links.input
-        self._sender = links.output
-        self._clock = links.clock
+    def __init__(self, context: SessionContext) -> None:
+        self._reader = context.input
+        self._sender = context.output
+        self._clock = context.clock
         self._failed_s = -inf
-        self._checked_error_s: float | None = links.input.last_error_s
+        self._checked_error_s: float | None = context.input.last_error_s
         """The time of the reader's last error when the commits were checked; None forces a check."""
 
     def note_refusal(self) -> None:

@@ -48,8 +48,8 @@ from flowlog.streams.topology.topology import TaskId
 
 from .commit_check import CommitCheck, commits_ahead
 from .intake import Intake
-from .links import Links
 from .mark_readers import MarkReaders
+from .session_context import SessionContext
 from .step_runner import StepRunner
 from .watchdog import BatchEndedError
 
@@ -67,19 +67,21 @@ class Committer:
     Used by the task thread only.
     """
 
-    def __init__(self, links: Links, tasks: TaskSet, intake: Intake, steps: StepRunner) -> None:
+    def __init__(
+        self, context: SessionContext, tasks: TaskSet, intake: Intake, steps: StepRunner
+    ) -> None:
         self.address = ""
         """Where this worker serves queries; its commits say so."""
         self.on_commit: Callable[[float], None] = lambda started_s: None
         """Called when the group has accepted offsets, so the tasks were this worker's at that time."""
         self.last_commit_s = -inf
         self.has_new_tasks = False
-        self.mark_readers = MarkReaders(links)
-        self._links = links
+        self.mark_readers = MarkReaders(context)
+        self._context = context
         self._tasks = tasks
         self._intake = intake
         self._steps = steps
-        self._check = CommitCheck(links)
+        self._check = CommitCheck(context)
         self._next_store_flush_s = 0.0
 
     def maybe_announce(self) -> None:
@@ -129,7 +131,7 @@ class Committer:
         """Let these tasks finish their calls while the others go on; return whether that has ended."""
         running = self._tasks.running.values()
         leaving = [task for task in running if task.id in task_ids and task.calls.stages]
-        if self._links.clock.monotonic_s() >= self._steps.let_leave(leaving):
+        if self._context.clock.monotonic_s() >= self._steps.let_leave(leaving):
             return True
         return not any(task.calls.is_running or task.calls.has_news for task in leaving)
 
@@ -137,12 +139,12 @@ class Committer:
         return task.state.is_flushing and (task.id in released or not task.shares.holds_commit)
 
     def _commit(self, tasks: Sequence[Task], released: Collection[TaskId], end_s: float) -> bool:
-        links = self._links
-        started_s = links.clock.monotonic_s()
+        context = self._context
+        started_s = context.clock.monotonic_s()
         self._check_matches(is_releasing=bool(released))
         needs_counts = any(task.needs_partition_counts for task in tasks)
-        if needs_counts and not links.output.transactional_id:
-            links.topics.check_before_commit()
+        if needs_counts and not context.output.transactional_id:
+            context.topics.check_before_commit()
         give_up = self._patience(started_s, is_releasing=bool(released))
         self._check.maybe_check(self._tasks.running.values(), give_up)
         marks = JointMarks()
@@ -154,54 +156,54 @@ class Committer:
         ]
         if not tasks:
             return True
-        links.guard.check_commit()
+        context.guard.check_commit()
         for task in tasks:  # All steps have run, so no transaction waits for them.
             self._steps.send(task)
         self._steps.send_marks(marks)
-        if needs_counts and links.output.transactional_id:  # The producer gets ready meanwhile.
-            links.topics.check_before_commit()
+        if needs_counts and context.output.transactional_id:  # The producer gets ready meanwhile.
+            context.topics.check_before_commit()
         positions = {task: self._position(task, task.id in released) for task in tasks}
         offsets = self._offsets(positions)
         try:
-            is_committed = links.output.commit(offsets, links.input, give_up)
+            is_committed = context.output.commit(offsets, context.input, give_up)
         except MetadataTooLargeError:
             raise _too_large(offsets) from None
         if not is_committed:
-            log.warning("%s: stopped without the last commit: no response", links.app)
+            log.warning("%s: stopped without the last commit: no response", context.app)
             self.drop_work()
             return False
-        committed_s = links.clock.monotonic_s()
+        committed_s = context.clock.monotonic_s()
         for task, position in positions.items():
             task.written(position, committed_s)
             if task.id not in released:
                 task.progress.start_marks()
-        self.last_commit_s = links.clock.monotonic_s()
+        self.last_commit_s = context.clock.monotonic_s()
         self._tasks.counters.note_commit(self.last_commit_s - started_s)
         if offsets:
             self.on_commit(started_s)
-        links.topics.maybe_trim(_settled(offsets, positions))
+        context.topics.maybe_trim(_settled(offsets, positions))
         if released:
             self._note_changelog_ends([task for task in tasks if task.id in released])
-        if links.clock.monotonic_s() >= self._next_store_flush_s:
+        if context.clock.monotonic_s() >= self._next_store_flush_s:
             self._flush_stores()
         return True
 
     def roll_back(self) -> None:
         """Start again from the last commit, with the tasks that are still this worker's."""
-        links = self._links
+        context = self._context
         self._tasks.counters.rollbacks += 1
-        links.topics.check()  # else the next commit may fail for the same reason
-        if links.matches.refresh():
+        context.topics.check()  # else the next commit may fail for the same reason
+        if context.matches.refresh():
             self.drop_work()
             return
-        links.output.roll_back()
+        context.output.roll_back()
         self._tasks.roll_back()
         for task in self._tasks.running.values():
-            task.progress.note_start(links.clock.monotonic_s())
+            task.progress.note_start(context.clock.monotonic_s())
         self._check.note_refusal()
         self.has_new_tasks = True
-        links.guard.forget(self._tasks.partitions())
-        links.input.read_again(
+        context.guard.forget(self._tasks.partitions())
+        context.input.read_again(
             {
                 (topic, task.partition): task.next_offsets.get(topic, OFFSET_UNKNOWN)
                 for task in self._tasks.running.values()
@@ -214,30 +216,30 @@ class Committer:
         """Discard all uncommitted work and close the tasks."""
         self._intake.forget(self._tasks.partitions())
         self._tasks.drop()
-        self._links.output.roll_back()
+        self._context.output.roll_back()
 
     def _patience(self, started_s: float, *, is_releasing: bool) -> GiveUp:
         """Return the test for giving up a commit.
 
         A commit waits for a broker for ever, unless the worker stops, makes way or gives up all tasks.
         """
-        links = self._links
-        releases_all = is_releasing and not links.input.is_incremental
+        context = self._context
+        releases_all = is_releasing and not context.input.is_incremental
 
         def give_up() -> bool:
-            if links.is_making_way():
+            if context.is_making_way():
                 return True
-            links.matches.check_commit()  # The broker may refuse a deleted topic's offsets forever.
-            links.topics.maybe_check()  # The producer waits for a deleted topic to come back.
-            now_s = self._steps.watchdog.progress_s = links.clock.monotonic_s()
-            return now_s > started_s + STOP_WAIT_S and (releases_all or links.stop.is_set())
+            context.matches.check_commit()  # The broker may refuse a deleted topic's offsets forever.
+            context.topics.maybe_check()  # The producer waits for a deleted topic to come back.
+            now_s = self._steps.watchdog.progress_s = context.clock.monotonic_s()
+            return now_s > started_s + STOP_WAIT_S and (releases_all or context.stop.is_set())
 
         return give_up
 
     def _check_matches(self, *, is_releasing: bool) -> None:
         if is_releasing:  # The rebalance may be that of a worker that saw a change.
-            self._links.matches.refresh()
-        self._links.matches.check_commit()
+            self._context.matches.refresh()
+        self._context.matches.check_commit()
 
     def _flush(
         self,
@@ -253,7 +255,7 @@ class Committer:
         """
         if not task.state.is_flushing:
             task.progress.begin_commit(started_s)
-        releases = self._links.guard.releases_updates or task.shares.has_input_ended
+        releases = self._context.guard.releases_updates or task.shares.has_input_ended
         task.pipeline.set_releases_updates(releases)
         while True:
             with self._steps.calling(task):
@@ -264,15 +266,15 @@ class Committer:
                 return is_flushed
 
     def _position(self, task: Task, is_released: bool) -> TaskPosition:
-        links = self._links
-        producer = "" if is_released else links.output.transactional_id
-        member = "" if is_released else links.input.member_id()
+        context = self._context
+        producer = "" if is_released else context.output.transactional_id
+        member = "" if is_released else context.input.member_id()
         position = task.position(owner=self.address, producer=producer, member=member)
-        return self._links.formats.stamp(position, task.committed_position)
+        return self._context.formats.stamp(position, task.committed_position)
 
     def _offsets(self, positions: Mapping[Task, TaskPosition]) -> list[Committed]:
-        topics = self._links.topics
-        now_ms = self._links.clock.now_ms()
+        topics = self._context.topics
+        now_ms = self._context.clock.now_ms()
         offsets = []
         definition = topics.definition_id
         migrations = topics.migrations_id
@@ -294,7 +296,7 @@ class Committer:
 
     def _flush_stores(self) -> None:
         """Flush the stores to bound the restore after a crash: they have no log of their own."""
-        self._next_store_flush_s = self._links.clock.monotonic_s() + STORE_FLUSH_S
+        self._next_store_flush_s = self._context.clock.monotonic_s() + STORE_FLUSH_S
         tasks = [task for task in self._tasks.running.values() if not task.state.is_waiting]
         self._note_changelog_ends(tasks)
         for task in tasks:
@@ -309,15 +311,15 @@ class Committer:
             for store, topic in task.pipeline.store_writer.written_changelogs().items()
         }
         try:
-            ends = self._links.admin.end_offsets(written)
-            ahead = commits_ahead(self._links.input, tasks) if written else {}
+            ends = self._context.admin.end_offsets(written)
+            ahead = commits_ahead(self._context.input, tasks) if written else {}
             for partition, end in ends.items():
                 task, store = written[partition]
                 if ahead.get(task.id) == 0:  # else somebody else may have written to the changelog
                     task.pipeline.store_writer.note_changelog_end(store, end)
         except ClientError as error:
             log.warning(
-                "%s: a restart will restore more than it has to: %s", self._links.app, error
+                "%s: a restart will restore more than it has to: %s", self._context.app, error
             )
 
 

@@ -21,7 +21,7 @@ from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.state.budget import StateMemory
 
 from .leader_failures import LeaderFailures
-from .links import Links
+from .session_context import SessionContext
 from .upstream_watch import UpstreamWatch
 
 STOCK_BYTES: Final = 4 << 20
@@ -44,18 +44,18 @@ class Intake:
 
     def __init__(
         self,
-        links: Links,
+        context: SessionContext,
         tasks: TaskSet,
         upstream: UpstreamWatch,
         memory: StateMemory,
         timing: Timing,
     ) -> None:
         self._memory = memory
-        self._reader = links.input
-        self._guard = links.guard
-        self._topics = links.topics
-        self._compaction = CompactionWatch(links.quick_admin, links.topics.topology)
-        self._matches = links.matches
+        self._reader = context.input
+        self._guard = context.guard
+        self._topics = context.topics
+        self._compaction = CompactionWatch(context.quick_admin, context.topics.topology)
+        self._matches = context.matches
         self._tasks = tasks
         self._upstream = upstream
         self._timing = timing
@@ -67,9 +67,9 @@ class Intake:
         self._held_sizes: dict[TopicPart, Sizes] = {}
         """Of the messages that the version guard holds."""
         self._load_ends: dict[TopicPart, int] = {}
-        self.leaders = LeaderFailures(links, tasks)
+        self.leaders = LeaderFailures(context, tasks)
         self._next_sample_s = self._next_ask_s = self._next_check_s = 0.0
-        self._role = links.guard.role
+        self._role = context.guard.role
         """As of the last samples: another role has other limits."""
 
     def deliver(self, polled: Polled, now_s: float) -> bool:

@@ -22,7 +22,7 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.stored.positions import decode_position
 
-from .links import Links
+from .session_context import SessionContext
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -35,12 +35,12 @@ _LEADER_FAILED: Final = (
 class LeaderFailures:
     """A tracker of the leaders of a worker's input partitions. Used by the task thread only."""
 
-    def __init__(self, links: Links, tasks: TaskSet) -> None:
-        self._app = links.app
-        self._reader = links.input
-        self._admin = links.quick_admin
+    def __init__(self, context: SessionContext, tasks: TaskSet) -> None:
+        self._app = context.app
+        self._reader = context.input
+        self._admin = context.quick_admin
         self._tasks = tasks
-        self._wait_s = links.topics.topology.time_rules.leader_wait_ms / 1000
+        self._wait_s = context.topics.topology.time_rules.leader_wait_ms / 1000
         self._failovers: dict[TopicPart, Failover] = {}
         """They outlast their partitions' tasks, because a failed broker often makes tasks start again."""
         self._earlier_epochs: dict[TopicPart, int] = {}

@@ -17,7 +17,7 @@ from typing import Final
 from flowlog.client.errors import ClientError
 from flowlog.streams.runtime.tasks.task import Task
 
-from .links import Links
+from .session_context import SessionContext
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -30,9 +30,9 @@ class MarkReaders:
     Used by the task thread only.
     """
 
-    def __init__(self, links: Links) -> None:
-        self._links = links
-        topology = links.topics.topology
+    def __init__(self, context: SessionContext) -> None:
+        self._context = context
+        topology = context.topics.topology
         self._parts = [
             part
             for part in topology.sub_topologies
@@ -47,7 +47,7 @@ class MarkReaders:
 
         Not at a rebuild's switch, which waits until no task repeats a mark.
         """
-        return self._are_current and not self._links.guard.drain_request
+        return self._are_current and not self._context.guard.drain_request
 
     def maybe_check(self, tasks: Collection[Task], now_s: float) -> None:
         """Check the other workers if that is due. Called periodically with the running tasks."""
@@ -65,14 +65,14 @@ class MarkReaders:
         self._are_current = are_current
 
     def _runs_all(self, tasks: Collection[Task]) -> bool:
-        counts = self._links.topics.counts
+        counts = self._context.topics.counts
         numbers = {part.number for part in self._parts}
         own_count = sum(task.id.sub_topology in numbers for task in tasks)
         return own_count == sum(part.task_count(counts) for part in self._parts)
 
     def _have_current_commits(self) -> bool:
         topics = {topic for part in self._parts for topic in part.topics}
-        positions = self._links.quick_admin.positions(self._links.app)
+        positions = self._context.quick_admin.positions(self._context.app)
         return all(
             position.reads_joint_marks
             for (topic, _), position in positions.items()

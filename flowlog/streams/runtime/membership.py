@@ -16,7 +16,7 @@ from flowlog.streams.topology.topology import TaskId
 
 from .committer import REDONE, Committer
 from .intake import Intake
-from .links import Links
+from .session_context import SessionContext
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -26,18 +26,18 @@ class Membership:
 
     def __init__(
         self,
-        links: Links,
+        context: SessionContext,
         tasks: TaskSet,
         intake: Intake,
         committer: Committer,
     ) -> None:
-        self._links = links
+        self._context = context
         self._tasks = tasks
         self._intake = intake
         self._committer = committer
         self._restart_reason: FlowlogError | None = None
         tasks.is_taken_over = self._has_commit
-        links.input.may_revoke = lambda parts: committer.may_release(self._task_ids(parts))
+        context.input.may_revoke = lambda parts: committer.may_release(self._task_ids(parts))
 
     def raise_restart(self) -> None:
         """After a poll, raise one of `REDONE` if its messages must be read again."""
@@ -50,13 +50,13 @@ class Membership:
         """Start the tasks whose restore has finished."""
         for task in self._tasks.take_restored():
             self._note_start(task.id)
-            self._links.input.resume([(topic, task.partition) for topic in task.topics])
+            self._context.input.resume([(topic, task.partition) for topic in task.topics])
 
     def before_assigned(self, parts: Sequence[TopicPart]) -> Sequence[TopicPart]:
         if parts:
-            self._links.guard.check()
-            self._links.topics.check()
-            parts = self._links.matches.startable(parts)
+            self._context.guard.check()
+            self._context.topics.check()
+            parts = self._context.matches.startable(parts)
             self._end_open_transactions(parts)
         if here := self._partitions_of(self._task_ids(parts)):
             self.on_revoked(here)
@@ -75,7 +75,7 @@ class Membership:
         restoring_count = len(self._tasks.restoring_jobs())
         log.info(
             "%s: %s, %d to be restored",
-            self._links.app,
+            self._context.app,
             plural(len(running) + restoring_count, "task"),
             restoring_count,
         )
@@ -83,27 +83,27 @@ class Membership:
 
     def on_revoked(self, partitions: Collection[TopicPart]) -> None:
         gone = self._task_ids(partitions)
-        is_incremental = self._links.input.is_incremental
+        is_incremental = self._context.input.is_incremental
         if not gone:
             return
         try:
             if not self._committer.commit(released=gone):
                 return
         except REDONE as error:
-            log.warning("%s: %s; other workers will redo its work", self._links.app, error)
+            log.warning("%s: %s; other workers will redo its work", self._context.app, error)
             if not is_incremental:
                 self._committer.drop_work()
                 return
             self._restart_reason = error
         self._intake.forget(self._partitions_of(gone))
         if is_incremental:
-            self._links.input.pause(self._tasks.close(partitions))
+            self._context.input.pause(self._tasks.close(partitions))
             self._tasks.counters.rebalances += 1
         else:
             self._tasks.suspend()
 
     def on_lost(self) -> None:
-        log.warning("%s: lost its partitions", self._links.app)
+        log.warning("%s: lost its partitions", self._context.app)
         self._tasks.counters.rebalances += 1
         self._committer.drop_work()
 
@@ -120,10 +120,10 @@ class Membership:
 
         This worker may be one of them. The offsets cannot be read while a transaction holds some.
         """
-        output = self._links.output
+        output = self._context.output
         if not output.transactional_id:
             return
-        positions = self._links.admin.positions(self._links.app)
+        positions = self._context.admin.positions(self._context.app)
         producers = {positions[part].producer for part in parts if part in positions}
         try:
             if not self._tasks.running:
@@ -136,13 +136,13 @@ class Membership:
     def _note_start(self, task_id: TaskId) -> None:
         self._committer.has_new_tasks = True
         if task := self._tasks.running.get(task_id):
-            task.progress.note_start(self._links.clock.monotonic_s())
+            task.progress.note_start(self._context.clock.monotonic_s())
 
     def _has_commit(self, task_id: TaskId, topics: Collection[str]) -> bool:
         """Whether a worker has committed the task. An open transaction must not hide that."""
         parts = [(topic, task_id.partition) for topic in topics]
         try:
-            commits = self._links.quick_admin.commits(self._links.app, parts) if parts else ()
+            commits = self._context.quick_admin.commits(self._context.app, parts) if parts else ()
         except ClientError:
             return False
         return any(decode_position(part.metadata, part.offset) for part in commits)

@@ -28,9 +28,9 @@ ENDING_S: Final = 0.01
 QUIET_POLL_S: Final = 0.3
 """Once no partition counts as busy. A pass visits all tasks, and a message ends the wait at once."""
 EARLY_SHARE: Final = 0.08
-"""A gathered commit begins this share of the interval early, to make up for its fetch and its work."""
+"""A commit after lingering begins this share of the interval early, to make up for its fetch and its work."""
 TRICKLE_SHARE: Final = 0.3
-"""Input is gathered while the batches between two commits take less than this share of the interval."""
+"""Polls linger while the batches between two commits take less than this share of the interval."""
 POLL_RECORDS: Final = 4_000  # a pass costs as much as 100 records; more fall out of the cache
 JOIN_POLL_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
 FRAME_POLL_RECORDS: Final = 32_000  # a call with a frame costs as much as 1,000 records
@@ -42,11 +42,11 @@ PAUSE_S: Final = 1.0
 class PollWait(NamedTuple):
     """The decision how long a poll waits for input.
 
-    gathers: the poll lets a trickle arrive for the whole time, and no message ends it early.
+    lingers: the poll lets a trickle arrive for the whole time, and no message ends it early.
     """
 
     seconds: float
-    gathers: bool = False
+    lingers: bool = False
 
 
 NO_WAIT: Final = PollWait(0.0)
@@ -115,22 +115,22 @@ class LivePacing(Pacing):
         self._is_ending = is_ending
         self._interval_s = interval_s
         self._answers = [aggregate.outcomes for aggregate in topology.aggregate_topics()]
-        self._gather_max_s = TIMING.arrival_s / 2 if self._has_joins else IDLE_POLL_S
+        self._linger_max_s = TIMING.arrival_s / 2 if self._has_joins else IDLE_POLL_S
         """A join compares its topics' ends over time, so it looks more often."""
         if self._answers or not has_transactions:
-            self._gather_max_s = 0.0  # Callers wait, or results are visible before their commit.
+            self._linger_max_s = 0.0  # Callers wait, or results are visible before their commit.
         self._follows_clock = any(node.time.uses_wall_clock for _, node in topology.stores())
         self._last_input_s = now_s
-        self._is_trickle = self._is_gathering = self._is_behind = False
+        self._is_trickle = self._is_lingering = self._is_behind = False
         self._was_behind = False
         """Since the last commit. A backlog looks the same as a pause while its next fetch is under way."""
         self._committed_busy_s = 0.0
 
     def poll_wait(self, now_s: float, load: Workload) -> PollWait:
-        gather_s = self._gather_s(now_s, load)
-        self._is_gathering = gather_s > 0
-        if self._is_gathering:
-            return PollWait(gather_s, gathers=True)
+        linger_s = self._linger_s(now_s, load)
+        self._is_lingering = linger_s > 0
+        if self._is_lingering:
+            return PollWait(linger_s, lingers=True)
         if load.ready_count or load.has_busy_job:
             return NO_WAIT
         wait_s = QUIET_POLL_S if self._is_quiet(now_s, load) else IDLE_POLL_S
@@ -150,18 +150,18 @@ class LivePacing(Pacing):
             return False
         return not (load.has_more_work or load.has_async_steps)
 
-    def _gather_s(self, now_s: float, load: Workload) -> float:
-        """How long the next poll may gather input.
+    def _linger_s(self, now_s: float, load: Workload) -> float:
+        """How long the next poll may linger for more input.
 
         No result is visible before the next commit, and a pass for each message costs far more
         than the message. Async calls start at once, because they take time.
         """
-        if not (self._is_trickle and self._gather_max_s) or load.has_more_work:
+        if not (self._is_trickle and self._linger_max_s) or load.has_more_work:
             return 0.0
         if load.has_busy_job or load.has_async_steps or self._hurries(load):
             return 0.0
         commit_s = load.last_commit_s + self._interval_s * (1 - EARLY_SHARE)
-        return min(commit_s - now_s, self._gather_max_s)
+        return min(commit_s - now_s, self._linger_max_s)
 
     def _is_quiet(self, now_s: float, load: Workload) -> bool:
         """Whether nothing has happened for long, and nothing follows the wall clock."""
@@ -185,7 +185,7 @@ class LivePacing(Pacing):
         if self._is_behind and not load.has_timely_input:
             turns_over = expired_count >= TURNOVER_ROWS and load.may_stay_open(TURNOVER_COMMIT_S)
             interval_s = max(interval_s, TURNOVER_COMMIT_S if turns_over else BACKLOG_COMMIT_S)
-        if now_s >= load.last_commit_s + interval_s * (1 - EARLY_SHARE * self._is_gathering):
+        if now_s >= load.last_commit_s + interval_s * (1 - EARLY_SHARE * self._is_lingering):
             return True
         if self._answers and not load.has_more_work and load.has_rows_for(self._answers):
             return True  # Callers wait, so nothing is gained by waiting.

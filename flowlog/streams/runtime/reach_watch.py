@@ -25,7 +25,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.ports import Background, Broker, Transport, Work
 
-from .links import Links
+from .session_context import SessionContext
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -55,7 +55,7 @@ class ReachWatch:
         self._read_worker = read_worker
         self._addresses: dict[str, str] = {}
         """Those of the workers' HTTP ports, by member id, as of the last lookup."""
-        self._links: Links | None = None
+        self._context: SessionContext | None = None
         self._session_stop = threading.Event()
         self._needed: set[Broker] = set()
         self._next_lookup_s = -inf
@@ -86,9 +86,9 @@ class ReachWatch:
             own.set()
         return own
 
-    def follow(self, links: Links) -> None:
+    def follow(self, context: SessionContext) -> None:
         """Watch the brokers that these clients need, from now on."""
-        self._links = links
+        self._context = context
         self._next_lookup_s = -inf
 
     def start(self, transport: Transport) -> None:
@@ -104,118 +104,118 @@ class ReachWatch:
 
     def _watch(self) -> Work:
         while not self._is_closed:
-            if (links := self._links) is not None:
+            if (context := self._context) is not None:
                 try:
-                    self._check(links)
+                    self._check(context)
                 except FlowlogError as error:  # The worker's own requests report what is wrong.
-                    log.debug("%s: cannot check the brokers: %s", links.app, error)
+                    log.debug("%s: cannot check the brokers: %s", context.app, error)
             yield CHECK_S
 
-    def _check(self, links: Links) -> None:
-        started_s = links.clock.monotonic_s()
-        has_group = self._check_group(links)
+    def _check(self, context: SessionContext) -> None:
+        started_s = context.clock.monotonic_s()
+        has_group = self._check_group(context)
         is_current = False
         if self._silent_since_s or started_s >= self._next_lookup_s:
             with suppress(ClientError):
-                self._look_up(links)
+                self._look_up(context)
                 is_current = True
                 self._next_lookup_s = started_s + LOOKUP_S
                 if has_group:
-                    self._look_up_workers(links)
-        silent = links.quick_admin.silent_brokers(self._needed)
+                    self._look_up_workers(context)
+        silent = context.quick_admin.silent_brokers(self._needed)
         since_s = self._silent_since_s = {
             broker: self._silent_since_s.get(broker, started_s) for broker in silent
         }
-        now_s = links.clock.monotonic_s()
+        now_s = context.clock.monotonic_s()
         reported = (broker for broker in silent if now_s >= since_s[broker] + REPORTED_S)
         self.silent_brokers = tuple(sorted(map(str, reported)))
         if not silent:
             self._patience_s = CUT_OFF_S
         if self.is_making_way:
-            self._maybe_come_back(links, silent)
+            self._maybe_come_back(context, silent)
             return
         if overdue := [broker for broker in silent if now_s >= since_s[broker] + CUT_OFF_S]:
             silent_s = now_s - min(since_s.values())
             text = "%s: no response from %s for %d s"
-            log.warning(text, links.app, _names(overdue), silent_s, extra=RARELY)
+            log.warning(text, context.app, _names(overdue), silent_s, extra=RARELY)
             if is_current and silent_s >= self._patience_s:
-                self._maybe_make_way(links, overdue)
+                self._maybe_make_way(context, overdue)
 
-    def _check_group(self, links: Links) -> bool:
+    def _check_group(self, context: SessionContext) -> bool:
         """Whether the group's commits can be read, which say who may answer a query."""
-        started_s = links.clock.monotonic_s()
-        topics = links.topics.topology.source_topics()
+        started_s = context.clock.monotonic_s()
+        topics = context.topics.topology.source_topics()
         try:
-            links.quick_admin.commits(links.app, [(topic, 0) for topic in topics[:1]])
+            context.quick_admin.commits(context.app, [(topic, 0) for topic in topics[:1]])
         except ClientError as error:
             if is_transient(error):
                 self._group_silent_since_s = min(self._group_silent_since_s, started_s)
-                if links.clock.monotonic_s() >= self._group_silent_since_s + CUT_OFF_S:
+                if context.clock.monotonic_s() >= self._group_silent_since_s + CUT_OFF_S:
                     self._group_problem = f"it cannot reach its group's coordinator: {error}"
-                    log.warning("%s: %s", links.app, self._group_problem, extra=RARELY)
+                    log.warning("%s: %s", context.app, self._group_problem, extra=RARELY)
                 return False
         self._group_silent_since_s = inf
         self._group_problem = ""
         return True
 
-    def _look_up(self, links: Links) -> None:
-        topology = links.topics.topology
+    def _look_up(self, context: SessionContext) -> None:
+        topology = context.topics.topology
         written = (name for part in topology.sub_topologies for name in part.written_topics)
         topics = {*topology.source_topics(), *topology.own_topics(), *written}
-        producer = links.output.transactional_id
-        self._needed = links.quick_admin.needed_brokers(topics, links.app, producer)
+        producer = context.output.transactional_id
+        self._needed = context.quick_admin.needed_brokers(topics, context.app, producer)
 
-    def _look_up_workers(self, links: Links) -> None:
-        positions = links.quick_admin.positions(links.app).values()
+    def _look_up_workers(self, context: SessionContext) -> None:
+        positions = context.quick_admin.positions(context.app).values()
         self._addresses = {
             position.member: position.owner for position in positions if position.member
         }
 
-    def _maybe_make_way(self, links: Links, silent: Collection[Broker]) -> None:
-        running = links.quick_admin.running_brokers(silent)
-        if running and self._may_another_take_over(links):
+    def _maybe_make_way(self, context: SessionContext, silent: Collection[Broker]) -> None:
+        running = context.quick_admin.running_brokers(silent)
+        if running and self._may_another_take_over(context):
             self._cut_off = running
-            log.warning("%s: %s", links.app, self.unready_reason())
+            log.warning("%s: %s", context.app, self.unready_reason())
             self._session_stop.set()
 
-    def _maybe_come_back(self, links: Links, silent: Collection[Broker]) -> None:
+    def _maybe_come_back(self, context: SessionContext, silent: Collection[Broker]) -> None:
         if not silent:
-            log.info("%s: it reaches the brokers that it needs, and joins again", links.app)
-        elif self._other_members(links) == []:
-            log.warning("%s: no other worker is left, so it joins again", links.app)
+            log.info("%s: it reaches the brokers that it needs, and joins again", context.app)
+        elif self._other_members(context) == []:
+            log.warning("%s: no other worker is left, so it joins again", context.app)
             # Workers that cannot ask each other may all be cut off. They must not come and go for ever.
             self._patience_s = min(2 * self._patience_s, PATIENCE_MAX_S)
-            self._silent_since_s = dict.fromkeys(silent, links.clock.monotonic_s())
+            self._silent_since_s = dict.fromkeys(silent, context.clock.monotonic_s())
         else:
             self._cut_off = set(silent)
             return
         self._cut_off = set()
 
-    def _may_another_take_over(self, links: Links) -> bool:
+    def _may_another_take_over(self, context: SessionContext) -> bool:
         """Whether there may be another worker that is not cut off itself.
 
         A worker that cannot ask the coordinator is no member any more, and others may have joined.
         """
-        own_id = links.input.member_id()
-        if (others := self._other_members(links)) is None:
+        own_id = context.input.member_id()
+        if (others := self._other_members(context)) is None:
             others = [member for member in self._addresses if member != own_id]
             if not others:
                 return True
         for member in others:
             address = self._addresses.get(member, "")
-            report = self._read_worker(links.app, address) if address else ""
+            report = self._read_worker(context.app, address) if address else ""
             # On another machine, an address on loopback leads to this worker.
             if isinstance(report, str) or report.member_id == own_id or not report.silent_brokers:
                 return True
         return False
 
-    def _other_members(self, links: Links) -> list[str] | None:
+    def _other_members(self, context: SessionContext) -> list[str] | None:
         """The ids of the group's other members; None if its coordinator does not say."""
         try:
-            members = links.quick_admin.members(links.app)
+            members = context.quick_admin.members(context.app)
         except ClientError:
             return None
-        own_id = links.input.member_id()
+        own_id = context.input.member_id()
         return [member.member_id for member in members if member.member_id != own_id]
 
 

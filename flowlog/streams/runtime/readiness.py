@@ -14,7 +14,7 @@ STALLED_AFTER_S: Final = 60.0
 
 def is_stuck(session: Session) -> bool:
     """Whether the task loop has stalled because a function does not return."""
-    return session.links.clock.monotonic_s() - session.watchdog.progress_s > STALLED_AFTER_S
+    return session.context.clock.monotonic_s() - session.watchdog.progress_s > STALLED_AFTER_S
 
 
 def unready_reason(session: Session) -> str | None:
@@ -22,7 +22,7 @@ def unready_reason(session: Session) -> str | None:
     tasks = session.tasks
     if is_stuck(session):
         return STUCK
-    if reason := session.reach.unready_reason() or session.links.guard.query_refusal_reason():
+    if reason := session.reach.unready_reason() or session.context.guard.query_refusal_reason():
         return reason
     if session.has_ended:
         return "it is starting again; its log says why"
@@ -30,7 +30,7 @@ def unready_reason(session: Session) -> str | None:
         return "the sources of tables are taking their snapshots"
     if session.warm_up is not None and session.warm_up.is_copying:
         return "it copies the tables of the tasks that it will get"
-    if not session.links.input.is_assigned and not _is_spare(session):
+    if not session.context.input.is_assigned and not _is_spare(session):
         return "no partitions yet"
     if tasks.has_incomplete:
         return "some tasks have only part of their partitions: do all workers run the same program?"
@@ -45,14 +45,14 @@ def unready_reason(session: Session) -> str | None:
 
 def _is_spare(session: Session) -> bool:
     """Whether every task already has a worker to itself."""
-    links = session.links
+    context = session.context
     topology = session.topology
-    if not links.input.is_incremental:
+    if not context.input.is_incremental:
         return False  # the classic protocol delivers empty assignments
     if session.tasks.is_starting:
         return False  # Reading all commits again and again would slow that down.
     try:
-        positions = links.quick_admin.positions(links.app)
+        positions = context.quick_admin.positions(context.app)
     except ClientError:
         return False
     topics = topology.source_topics()  # An earlier version may have read others.
@@ -62,6 +62,6 @@ def _is_spare(session: Session) -> bool:
         if position.member and part[0] in topics
     }
     task_count = sum(
-        sub_topology.task_count(links.topics.counts) for sub_topology in topology.sub_topologies
+        sub_topology.task_count(context.topics.counts) for sub_topology in topology.sub_topologies
     )
     return len(owners) == len(set(owners.values())) == task_count

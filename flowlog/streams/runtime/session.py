@@ -37,8 +37,8 @@ from flowlog.streams.runtime.restoring.next_tasks import NextTasks
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.results.counters import Counters
-from flowlog.streams.runtime.steps.pulse import Pulse
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.heartbeat import StepHeartbeat
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.runtime.tasks.state_check import StateCheck
 from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
@@ -50,10 +50,10 @@ from flowlog.streams.topology.topology import Topology
 from .committer import Committer
 from .format_gate import FormatGate
 from .intake import Intake
-from .links import Links
 from .membership import Membership
 from .pacing import LivePacing, LockstepPacing, Pacing
 from .reach_watch import ReachWatch
+from .session_context import SessionContext
 from .step_runner import StepRunner
 from .task_loop import TaskLoop
 from .timekeeper import Timekeeper
@@ -106,14 +106,14 @@ class SessionOptions:
         wait_ms = topology.time_rules.wait_ms
         return self.timing if wait_ms is None else replace(self.timing, wait_s=wait_ms / 1000)
 
-    def pacing_of(self, links: Links) -> Pacing:
+    def pacing_of(self, context: SessionContext) -> Pacing:
         if self.is_lockstep:
-            return LockstepPacing(links.topics.topology)
+            return LockstepPacing(context.topics.topology)
         return LivePacing(
-            links.topics.topology,
-            links.clock.monotonic_s(),
+            context.topics.topology,
+            context.clock.monotonic_s(),
             interval_s=self.commit_interval_ms / 1000,
-            has_transactions=bool(links.output.transactional_id),
+            has_transactions=bool(context.output.transactional_id),
             is_ending=self.input_end.is_pending,
         )
 
@@ -142,30 +142,30 @@ class Session:
             self._kept = options.backlog.kept if options.backlog else None
             self.reach = options.reach
             stop = options.reach.new_stop(stop)
-            self.links = _connect(stack, app, transport, stop, options, kept=self._kept)
-            self.reach.follow(self.links)
-            self.topology = self.links.topics.topology
+            self.context = _connect(stack, app, transport, stop, options, kept=self._kept)
+            self.reach.follow(self.context)
+            self.topology = self.context.topics.topology
             options.on_topology(self.topology)
             self._transport = transport
             self._connectors = options.connectors
             self._snapshots: Snapshots | None = None
-            if options.connectors is not None and self.links.guard.role.is_live:
+            if options.connectors is not None and self.context.guard.role.is_live:
                 options.connectors.keep_in_step(self.topology.transactions.topics_in_step())
-                self._snapshots = Snapshots(self.links.admin, self.topology)
+                self._snapshots = Snapshots(self.context.admin, self.topology)
                 stack.callback(self._snapshots.close)
             self.global_rows = GlobalRows(self.topology.global_tables)
             self._start_tasks(stack, transport, options)
             code = NewCode(app.topology(), is_exactly_once=app.processing != "at_least_once")
             self._flaws_of = cache(partial(unasked_flaws, self.topology, code))
             is_run = options.connectors is not None and options.connectors.run_once
-            if self.links.guard.role.is_live and not (options.is_lockstep or is_run):
+            if self.context.guard.role.is_live and not (options.is_lockstep or is_run):
                 self._warn_of_flawed_views()
             self.has_joined = not self._waits_for_sources
             self.warm_up: WarmUp | None = None
             if self.has_joined:
-                join = partial(self.links.input.subscribe, self.membership)
+                join = partial(self.context.input.subscribe, self.membership)
                 least = options.warm_up_records
-                self.warm_up = WarmUp(self.links, self._next_tasks, self.standbys, join, least)
+                self.warm_up = WarmUp(self.context, self._next_tasks, self.standbys, join, least)
             self._stack = stack.pop_all()
 
     def __enter__(self) -> Self:
@@ -186,8 +186,8 @@ class Session:
     def is_over(self) -> bool:
         """Whether the worker has to stop, or to start again with other topics."""
         may_join = not self.has_joined and not self._waits_for_sources
-        has_changed = self.is_outdated or self.links.topics.has_new_writers
-        return self.links.stop.is_set() or has_changed or may_join
+        has_changed = self.is_outdated or self.context.topics.has_new_writers
+        return self.context.stop.is_set() or has_changed or may_join
 
     @property
     def _waits_for_sources(self) -> bool:
@@ -199,12 +199,12 @@ class Session:
     def is_outdated(self) -> bool:
         """Whether the next session has other topics, or runs the steps that a build or a recompute left out."""
         is_recomputed = self._backlog is not None and self._backlog.kept is not self._kept
-        has_other_topics = self.links.matches.has_changed or self.links.topics.has_new_outboxes
-        return has_other_topics or self.links.guard.is_outdated or is_recomputed
+        has_other_topics = self.context.matches.has_changed or self.context.topics.has_new_outboxes
+        return has_other_topics or self.context.guard.is_outdated or is_recomputed
 
     def flawed_views(self) -> Sequence[FlawedView]:
         """The views that may show false rows, although they have not asked for that. For any thread."""
-        has_begun = self.links.formats.has_begun(TRANSACTIONS_FORMAT)
+        has_begun = self.context.formats.has_begun(TRANSACTIONS_FORMAT)
         return self._flaws_of(has_format=has_begun or self._connectors is None)
 
     def _warn_of_flawed_views(self) -> None:
@@ -212,18 +212,18 @@ class Session:
             command = view.command and f": {view.command}{self._transport.settings.option}"
             log.warning(
                 "%s: view %s may show rows that were never true, because %s. Hint: %s%s",
-                *(self.links.app, view.name, view.reason, view.hint, command),
+                *(self.context.app, view.name, view.reason, view.hint, command),
             )
 
     def step(self) -> None:
         """One pass of its work. Raises as `TaskLoop.step`, and the error of a failed connector."""
-        if self._connectors is not None and self.links.guard.role.is_live:
+        if self._connectors is not None and self.context.guard.role.is_live:
             if self._snapshots is not None:
                 self._connectors.set_waits(
                     awaited=self._snapshots.awaited, held=self._snapshots.held
                 )
-            self._connectors.follow(self._transport, self.links.app, self.committer.address)
-            self._connectors.set_hurry(is_handing_over=bool(self.links.guard.drain_request))
+            self._connectors.follow(self._transport, self.context.app, self.committer.address)
+            self._connectors.set_hurry(is_handing_over=bool(self.context.guard.drain_request))
         if self.warm_up is not None:
             self.warm_up.step()
         if self.has_joined or self._snapshots is None:
@@ -231,40 +231,40 @@ class Session:
                 self.loop.step()
             except StateError as error:
                 if error.code == "TOPIC_DELETED":  # A rebuild may have ended during a long pause.
-                    self.links.guard.check()
+                    self.context.guard.check()
                 raise
         else:
             self.watchdog.note_poll()
-            self.links.guard.poll()
+            self.context.guard.poll()
             self._snapshots.poll()
 
     def release(self) -> None:
         """Commit, and end all tasks."""
-        if self.links.guard.is_outdated or self.links.is_making_way():
+        if self.context.guard.is_outdated or self.context.is_making_way():
             self.committer.drop_work()
         self.membership.on_revoked(self.tasks.partitions())
 
     def _start_tasks(self, stack: ExitStack, transport: Transport, options: SessionOptions) -> None:
-        links = self.links
+        context = self.context
         topology = self.topology
         clock = transport.clock
         global_reader = GlobalReader(
             transport,
-            links.admin,
-            links.quick_admin,
+            context.admin,
+            context.quick_admin,
             self.global_rows,
-            lambda: links.input.last_error_s,
+            lambda: context.input.last_error_s,
         )
         stack.enter_context(closing(global_reader)).start()
-        pulse = Pulse()
+        heartbeat = StepHeartbeat()
         runner = self.pool = stack.enter_context(closing(options.open_calls(clock)))
-        runner.open(topology, links.stop)
-        restorer = stack.enter_context(closing(Restorer(transport, links.admin)))
-        topics = links.topics
+        runner.open(topology, context.stop)
+        restorer = stack.enter_context(closing(Restorer(transport, context.admin)))
+        topics = context.topics
         settings = transport.settings
         timing = self.timing = options.timing_of(topology)
-        upstream = UpstreamWatch(links, timing)
-        around = Surroundings(
+        upstream = UpstreamWatch(context, timing)
+        task_context = TaskContext(
             topology,
             topics.counts,
             topics.ids,
@@ -272,24 +272,28 @@ class Session:
             self.global_rows,
             clock.now_ms,
             options.memory,
-            pulse,
+            heartbeat,
             options.counters,
             ErasedKeys(topology, topics.ids),
-            cache(lambda topic: EventSecrets(links.admin, topic).find),
+            cache(lambda topic: EventSecrets(context.admin, topic).find),
             timing,
             upstream.commits,
             idle_clock_ms=(lambda _: clock.now_ms()) if options.is_lockstep else None,
-            has_transactions=bool(links.output.transactional_id),
+            has_transactions=bool(context.output.transactional_id),
             loaded_first=options.connectors.awaited_tables if options.connectors else (),
             list_paths=topics.list_paths,
-            is_live=links.guard.role.is_live,
+            is_live=context.guard.role.is_live,
         )
-        self.out_of_order = around.out_of_order
+        self.out_of_order = task_context.out_of_order
         check = StateCheck(
-            around, topics.find_definition, topics.cluster_id, settings.option, topics.definition
+            task_context,
+            topics.find_definition,
+            topics.cluster_id,
+            settings.option,
+            topics.definition,
         )
         tasks = self.tasks = TaskSet(
-            around,
+            task_context,
             options.open_store,
             restorer,
             check,
@@ -297,56 +301,58 @@ class Session:
             reads_from_start=settings.reads_from_start,
         )
         stack.callback(tasks.drop)
-        runner.share_of = partial(share_of, topology, links.topics.counts, tasks.running)
-        links.guard.running_parts = tasks.running_parts
+        runner.share_of = partial(share_of, topology, context.topics.counts, tasks.running)
+        context.guard.running_parts = tasks.running_parts
         self.standbys = self._start_standbys(stack, transport, options.keeps_standbys)
-        stack.callback(links.input.close)  # First: that may still revoke partitions.
-        self.watchdog = stack.enter_context(closing(Watchdog(transport, links, pulse, runner)))
+        stack.callback(context.input.close)  # First: that may still revoke partitions.
+        self.watchdog = stack.enter_context(
+            closing(Watchdog(transport, context, heartbeat, runner))
+        )
 
-        intake = Intake(links, tasks, upstream, options.memory, timing)
-        steps = self.steps = StepRunner(links, self.watchdog, runner)
+        intake = Intake(context, tasks, upstream, options.memory, timing)
+        steps = self.steps = StepRunner(context, self.watchdog, runner)
         if options.is_lockstep:
             steps.pace = OneByOne()
         tools = JobTools(
             transport=transport,
-            links=links,
-            around=around,
+            session_context=context,
+            task_context=task_context,
             steps=steps,
             open_store=options.open_store,
-            barriers=Barriers(links),
+            barriers=Barriers(context),
             input_end=options.input_end,
             backlog=options.backlog,
             has_connectors=options.connectors is not None,
         )
         self.scheduler: Scheduler = stack.enter_context(closing(Scheduler(options.jobs, tools)))
-        self.committer = Committer(links, tasks, intake, steps)
-        self.membership = Membership(links, tasks, intake, self.committer)
+        self.committer = Committer(context, tasks, intake, steps)
+        self.membership = Membership(context, tasks, intake, self.committer)
         self.loop = TaskLoop(
-            links,
+            context,
             tasks,
             restorer=restorer,
             global_reader=global_reader,
             membership=self.membership,
             intake=intake,
             steps=steps,
-            timekeeper=Timekeeper(links, tasks, steps),
+            timekeeper=Timekeeper(context, tasks, steps),
             committer=self.committer,
             scheduler=self.scheduler,
-            pacing=options.pacing_of(links),
+            pacing=options.pacing_of(context),
         )
 
     def _start_standbys(self, stack: ExitStack, transport: Transport, inherits: bool) -> Standbys:
-        links = self.links
-        self._next_tasks = NextTasks(self.topology, links.topics.counts, links.input)
+        context = self.context
+        self._next_tasks = NextTasks(self.topology, context.topics.counts, context.input)
         standbys = Standbys(
             transport,
-            self.links.admin,
+            self.context.admin,
             self.topology,
             self.tasks.open_store,
             next_tasks=self._next_tasks if inherits else None,
-            member_id=self.links.input.member_id,
+            member_id=self.context.input.member_id,
             is_running=self.tasks.has,
-            last_error_s=lambda: links.input.last_error_s,
+            last_error_s=lambda: context.input.last_error_s,
         )
         self.tasks.take_copy = standbys.take
         stack.enter_context(closing(standbys))
@@ -363,7 +369,7 @@ def _connect(
     options: SessionOptions,
     *,
     kept: KeptResults | None,
-) -> Links:
+) -> SessionContext:
     admin = transport.open_admin()
     quick_admin = transport.open_admin(is_quick=True)
     topology = placed_with_outboxes(admin, app.topology())
@@ -382,7 +388,7 @@ def _connect(
         topics.topology.app, is_transactional=is_transactional, stop=stop
     )
     stack.enter_context(closing(output))
-    return Links(
+    return SessionContext(
         app=topics.topology.app,
         clock=transport.clock,
         stop=stop,

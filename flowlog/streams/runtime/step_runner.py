@@ -22,7 +22,7 @@ from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import TaskId
 
-from .links import Links
+from .session_context import SessionContext
 from .watchdog import Watchdog
 
 EARLY_ROWS: Final = 1_000  # so many results are worth sending before the commit
@@ -41,17 +41,17 @@ class StepRunner:
     Used by the task thread only.
     """
 
-    def __init__(self, links: Links, watchdog: Watchdog, pool: CallPool) -> None:
+    def __init__(self, context: SessionContext, watchdog: Watchdog, pool: CallPool) -> None:
         self.pace = Pace()
         self.watchdog = watchdog
         self.busy_s = 0.0
         """The time that all batches have taken."""
         self._pool = pool
-        self._clock = links.clock
-        self._input = links.input
-        self._output = links.output
-        self._partition_counts = links.topics.counts
-        self._outlet = links.guard.wrap_sender(links.output, links.topics)
+        self._clock = context.clock
+        self._input = context.input
+        self._output = context.output
+        self._partition_counts = context.topics.counts
+        self._outlet = context.guard.wrap_sender(context.output, context.topics)
         self._calm_s = CALM_S
         self._sends_early_s = -inf
         self._waits: dict[TaskId, tuple[int, float]] = {}

@@ -21,7 +21,7 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.time_units import time_text
 
-from .links import Links
+from .session_context import SessionContext
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -34,8 +34,8 @@ _STUCK: Final = (
 class StuckClocks:
     """The check for stuck clocks in a worker's tasks. It warns once for each partition and time."""
 
-    def __init__(self, links: Links) -> None:
-        self._links = links
+    def __init__(self, context: SessionContext) -> None:
+        self._context = context
         self._next_check_s = -inf
         self._asking: Future[Mapping[TopicPart, TaskPosition]] | None = None
         self._warned_ms: dict[str, int] = {}
@@ -52,15 +52,15 @@ class StuckClocks:
         if self._asking is None and now_s >= self._next_check_s:
             self._next_check_s = now_s + TIMING.patience_s
             if any(self._unreported(task) for task in tasks):
-                admin = self._links.quick_admin
-                self._asking = admin.in_background(partial(admin.positions, self._links.app))
+                admin = self._context.quick_admin
+                self._asking = admin.in_background(partial(admin.positions, self._context.app))
 
     def _unreported(self, task: Task) -> list[str]:
         stuck = task.progress.stuck_times()
         return [name for name in stuck if self._warned_ms.get(name) != stuck[name].time_ms]
 
     def _warn(self, tasks: Collection[Task], positions: Mapping[TopicPart, TaskPosition]) -> None:
-        topology = self._links.topics.topology
+        topology = self._context.topics.topology
         for task in tasks:
             own = task.sub_topology
             readers = (topology.sub_topology_of(written.topic.name) for written in own.writes)

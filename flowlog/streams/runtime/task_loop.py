@@ -20,9 +20,9 @@ from flowlog.streams.runtime.tasks.task_set import TaskSet
 
 from .committer import REDONE, Committer
 from .intake import Intake
-from .links import Links
 from .membership import Membership
 from .pacing import Pacing
+from .session_context import SessionContext
 from .step_runner import StepRunner
 from .timekeeper import Timekeeper
 from .workload import Workload
@@ -38,7 +38,7 @@ class TaskLoop:
 
     def __init__(
         self,
-        links: Links,
+        context: SessionContext,
         tasks: TaskSet,
         *,
         restorer: Restorer,
@@ -51,8 +51,8 @@ class TaskLoop:
         scheduler: Scheduler,
         pacing: Pacing,
     ) -> None:
-        self._links = links
-        self._clock = links.clock
+        self._context = context
+        self._clock = context.clock
         self._tasks = tasks
         self._restorer = restorer
         self._global_reader = global_reader
@@ -65,10 +65,10 @@ class TaskLoop:
         self._committer = committer
         self._scheduler = scheduler
         self.pacing = pacing
-        self.load = Workload(links, tasks, steps, committer, scheduler)
-        parts = links.topics.topology.sub_topologies
+        self.load = Workload(context, tasks, steps, committer, scheduler)
+        parts = context.topics.topology.sub_topologies
         self._repartitions = {written.topic.name for part in parts for written in part.writes}
-        self._has_news = self._is_gathering = False
+        self._has_news = self._is_lingering = False
         self._next_turn: Task | None = None
         self._queries_failing_since_s: float | None = None
         """When the steps' table queries started failing."""
@@ -92,18 +92,18 @@ class TaskLoop:
             self._roll_back(error)
 
     def _poll(self) -> Polled:
-        links = self._links
+        context = self._context
         self._steps.watchdog.note_poll()
-        links.guard.poll()
-        links.topics.maybe_check()
-        links.topics.maybe_trim()
-        if links.topics.take_growth():
-            links.input.rejoin()
+        context.guard.poll()
+        context.topics.maybe_check()
+        context.topics.maybe_trim()
+        if context.topics.take_growth():
+            context.input.rejoin()
         self._membership.start_restored()
         if (count := self.load.ready_count) >= BATCH_RECORDS:
             self._intake.share_fetches(self._steps.pace)
-        wait_s, self._is_gathering = self.pacing.poll_wait(self._clock.monotonic_s(), self.load)
-        poll = links.input.gather if self._is_gathering else links.input.poll
+        wait_s, self._is_lingering = self.pacing.poll_wait(self._clock.monotonic_s(), self.load)
+        poll = context.input.linger if self._is_lingering else context.input.poll
         polled = poll(wait_s, limit=self.pacing.poll_records)
         has_input = count > 0 or any(map(self._has_records, polled.batches.items()))
         count += sum(map(len, polled.batches.values()))
@@ -136,7 +136,7 @@ class TaskLoop:
         end_s = self._clock.monotonic_s() + WORK_S
         is_busy = self.load.has_more_work = True
         resting = {task for task in self._tasks.running.values() if task.is_resting}
-        while is_busy and not self._links.stop.is_set():
+        while is_busy and not self._context.stop.is_set():
             is_busy = False
             self._steps.resume(list(self._tasks.running.values()))
             for task in self._from_next_turn(self._tasks_to_run()):
@@ -197,8 +197,8 @@ class TaskLoop:
                 task.wall_timers.may_be_due = False
         if not self.pacing.in_lockstep:
             self._committer.mark_readers.maybe_check(tasks, now_s)
-            self._links.formats.announce(tasks)
-        if not self._is_gathering:
+            self._context.formats.announce(tasks)
+        if not self._is_lingering:
             self._intake.ask_leaders(self._clock.monotonic_s())
 
     def _commit(self) -> None:
@@ -225,5 +225,5 @@ class TaskLoop:
             self._queries_failing_since_s = self._queries_failing_since_s or now_s
             if now_s - self._queries_failing_since_s > TABLE_AWAY_MAX_S:
                 raise error
-        log.warning("%s: %s; its tasks restart from the last commit", self._links.app, error)
+        log.warning("%s: %s; its tasks restart from the last commit", self._context.app, error)
         self._committer.roll_back()

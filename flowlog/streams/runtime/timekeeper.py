@@ -14,7 +14,7 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.topology.graph.walks import steps_from
 
-from .links import Links
+from .session_context import SessionContext
 from .step_runner import StepRunner
 from .stuck_clocks import StuckClocks
 
@@ -24,11 +24,11 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 class Timekeeper:
     """The part of a worker that moves the time of its tasks. Used by the task thread only."""
 
-    def __init__(self, links: Links, tasks: TaskSet, steps: StepRunner) -> None:
-        self._links = links
+    def __init__(self, context: SessionContext, tasks: TaskSet, steps: StepRunner) -> None:
+        self._context = context
         self._tasks = tasks
         self._steps = steps
-        self._stuck_clocks = StuckClocks(links)
+        self._stuck_clocks = StuckClocks(context)
 
     def free_tasks(self) -> list[Task]:
         """The running tasks, except the writers that are too far ahead of the others of their topic."""
@@ -38,7 +38,7 @@ class Timekeeper:
 
     def follow(self) -> None:
         """Update each task's progress, once the tasks have had their turns after a poll."""
-        guard = self._links.guard
+        guard = self._context.guard
         for task in self._tasks.running.values():
             if task.state.is_waiting:
                 continue
@@ -56,7 +56,7 @@ class Timekeeper:
 
         Called every `check_s`, after the tasks' turns.
         """
-        guard = self._links.guard
+        guard = self._context.guard
         self._stuck_clocks.check(self._tasks.running.values(), now_s)
         for task in self._tasks.running.values():
             if task.state.is_waiting or task.shares.holds_time:
@@ -72,7 +72,7 @@ class Timekeeper:
                         task.progress.finish(guard.drain_request, now_s)
 
     def _check(self, task: Task, now_s: float) -> None:
-        guard = self._links.guard
+        guard = self._context.guard
         may_idle = task.progress.follows_wall_clock and guard.may_idle(task)
         due = task.progress.check(
             now_s,

@@ -28,7 +28,7 @@ from flowlog.streams.stored.positions import TaskPosition, decode_position
 from flowlog.streams.topology.analysis.watched_writers import WatchedWriter, watched_writers
 from flowlog.streams.topology.topology import TaskId
 
-from .links import Links
+from .session_context import SessionContext
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -67,12 +67,12 @@ class UpstreamWatch:
     Used by the task thread only.
     """
 
-    def __init__(self, links: Links, timing: Timing) -> None:
-        self._links = links
+    def __init__(self, context: SessionContext, timing: Timing) -> None:
+        self._context = context
         self._timing = timing
-        topology = links.topics.topology
+        topology = context.topics.topology
         self._writers = watched_writers(
-            topology, links.topics.counts, with_own_inputs=timing.wait_s > 0
+            topology, context.topics.counts, with_own_inputs=timing.wait_s > 0
         )
         self._repartitions = {
             written.topic.name for part in topology.sub_topologies for written in part.writes
@@ -121,7 +121,7 @@ class UpstreamWatch:
         """
         if not self._writers:
             return
-        if (request := self._links.guard.drain_request) != self._drain_request:
+        if (request := self._context.guard.drain_request) != self._drain_request:
             self._drain_request = request
             for commits in self.commits.values():
                 commits.forget()
@@ -212,7 +212,7 @@ class UpstreamWatch:
         if paused or wants_remote:
             self._asked_s = now_s
             ask = partial(self._ask, self._remote_parts, paused, now_s)
-            self._asking = self._links.quick_admin.in_background(ask)
+            self._asking = self._context.quick_admin.in_background(ask)
 
     def _paused(self, task: Task) -> list[TopicPart]:
         inputs = task.progress.inputs
@@ -223,10 +223,10 @@ class UpstreamWatch:
         ]
 
     def _ask(self, remote: list[TopicPart], paused: list[TopicPart], asked_s: float) -> _Answer:
-        admin = self._links.quick_admin
+        admin = self._context.quick_admin
         ends = admin.end_offsets([Partition(*part) for part in (*remote, *paused)])
-        commits = admin.commits(self._links.app, remote) if remote else ()
-        return _Answer(asked_s, ends, commits, self._links.clock.monotonic_s())
+        commits = admin.commits(self._context.app, remote) if remote else ()
+        return _Answer(asked_s, ends, commits, self._context.clock.monotonic_s())
 
     def _take_answer(self, asked: Future[_Answer], tasks: Collection[Task]) -> None:
         self._asking = None
@@ -234,7 +234,7 @@ class UpstreamWatch:
             answer = asked.result()
         except ClientError as error:
             log.warning("cannot find out how far the other tasks are: %s", error, extra=RARELY)
-            self._failed_s = self._links.clock.monotonic_s()
+            self._failed_s = self._context.clock.monotonic_s()
             return
         local = {part: task.progress.inputs[part[0]].ends for task in tasks for part in task.parts}
         remote = set(self._remote_parts)

@@ -18,7 +18,7 @@ from flowlog.streams.runtime.restoring.next_tasks import NextTasks
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.topology.topology import TaskId
 
-from .links import Links
+from .session_context import SessionContext
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -38,7 +38,7 @@ class WarmUp:
 
     def __init__(
         self,
-        links: Links,
+        context: SessionContext,
         next_tasks: NextTasks,
         standbys: Standbys,
         join: Callable[[], None],
@@ -46,7 +46,7 @@ class WarmUp:
     ) -> None:
         """Joins at once if there is little to copy, or nobody to go on meanwhile."""
         self.is_copying = False
-        self._links = links
+        self._context = context
         self._next_tasks = next_tasks
         self._standbys = standbys
         self._join = join
@@ -56,14 +56,14 @@ class WarmUp:
         if not tasks or self._record_count(tasks) <= least_records:
             join()
             return
-        log.info("%s: copying the tables of %s first", links.app, plural(len(tasks), "task"))
-        self._end_s = links.clock.monotonic_s() + WARM_UP_MAX_S
+        log.info("%s: copying the tables of %s first", context.app, plural(len(tasks), "task"))
+        self._end_s = context.clock.monotonic_s() + WARM_UP_MAX_S
         self.is_copying = True
         standbys.expect(tasks)
 
     def step(self) -> None:
         """Join the group once the copies are ready. Called in each pass."""
-        now_s = self._links.clock.monotonic_s()
+        now_s = self._context.clock.monotonic_s()
         standbys = self._standbys
         if not self.is_copying:
             if now_s >= self._end_s:
@@ -73,7 +73,7 @@ class WarmUp:
             self._predict_s = now_s + PREDICT_S
             standbys.expect(self._predict())
             if now_s >= self._end_s:
-                log.warning("%s: joining before its tables are copied", self._links.app)
+                log.warning("%s: joining before its tables are copied", self._context.app)
             if standbys.has_expected or standbys.has_failed or now_s >= self._end_s:
                 self.is_copying = False
                 self._end_s = now_s + HANDOVER_S
@@ -81,13 +81,13 @@ class WarmUp:
 
     def _predict(self) -> set[TaskId]:
         """The tasks with stores that the worker would take from others; none if it cannot tell."""
-        links = self._links
-        parts = links.topics.topology.sub_topologies
-        member_id = links.input.next_member_id
+        context = self._context
+        parts = context.topics.topology.sub_topologies
+        member_id = context.input.next_member_id
         if not (member_id and any(part.stores for part in parts)):
             return set()
         try:
-            others = links.quick_admin.members(links.app)
+            others = context.quick_admin.members(context.app)
         except ClientError as error:
             log.debug("cannot describe the group: %s", error)
             return set()
@@ -96,10 +96,10 @@ class WarmUp:
 
     def _record_count(self, tasks: Collection[TaskId]) -> int:
         """An upper bound of the records in these tasks' changelogs."""
-        topology = self._links.topics.topology
+        topology = self._context.topics.topology
         changelogs = [
             Partition(topology.changelog_of(node), task.partition)
             for task in sorted(tasks)
             for node in topology.sub_topologies[task.sub_topology].stores
         ]
-        return sum(self._links.admin.end_offsets(changelogs).values())
+        return sum(self._context.admin.end_offsets(changelogs).values())

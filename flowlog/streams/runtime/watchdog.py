@@ -26,10 +26,10 @@ from flowlog.registry.errors import RegistryError
 from flowlog.registry.waiting import this_thread
 from flowlog.streams.ports import Transport, Work
 from flowlog.streams.runtime.calls.call_pool import CallPool
-from flowlog.streams.runtime.steps.pulse import Pulse
+from flowlog.streams.runtime.steps.heartbeat import StepHeartbeat
 from flowlog.streams.topology.topology import TaskId
 
-from .links import Links
+from .session_context import SessionContext
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -77,21 +77,27 @@ class _Escape(BaseException):
 class Watchdog:
     """A monitor that detects hanging calls and overlong batches in the thread that creates it."""
 
-    def __init__(self, transport: Transport, links: Links, pulse: Pulse, runner: CallPool) -> None:
+    def __init__(
+        self,
+        transport: Transport,
+        context: SessionContext,
+        heartbeat: StepHeartbeat,
+        runner: CallPool,
+    ) -> None:
         """Start watching."""
-        self._clock = links.clock
+        self._clock = context.clock
         self.progress_s = self._group_checked_s = self._clock.monotonic_s()
         """When the task thread last showed that it does not hang."""
         self._batch: tuple[TaskId, float] | None = None
         """The task that is processing a batch, and since when."""
-        self._pulse = pulse
+        self._heartbeat = heartbeat
         self._runner = runner
-        self._reader = links.input
-        self._sender = links.output
-        self._stop = links.stop
+        self._reader = context.input
+        self._sender = context.output
+        self._stop = context.stop
         self._watched = threading.get_ident()
         self._is_closed = False
-        pulse.on_beat = self._on_beat
+        heartbeat.on_beat = self._on_beat
         this_thread.on_failure = self._on_registry_failure
         self._background = transport.start("flowlog-watchdog", self._watch())
 
@@ -189,7 +195,7 @@ class Watchdog:
     def _watch(self) -> Work:
         while not self._is_closed:
             yield CHECK_S
-            self._pulse.is_due = True
+            self._heartbeat.is_due = True
             if DEBUGGER.is_at_prompt:
                 continue
             if (batch := self._batch) is not None:

@@ -325,7 +325,7 @@ class Worker(ServedWorker):
 
     def _indexing_events(self, session: Session) -> AbstractContextManager[None]:
         self._indexer = EventIndexer(
-            session.links.quick_admin,
+            session.context.quick_admin,
             self._options.open_store,
             lambda: session.tasks.running.values(),
         )
@@ -349,7 +349,7 @@ class Worker(ServedWorker):
 
     def _serve_queries(self, session: Session) -> None:
         self._quick_cluster = self._transport.cluster.quick()
-        self.owners = Owners(session.links.quick_admin, self._name, session.topology)
+        self.owners = Owners(session.context.quick_admin, self._name, session.topology)
         session.committer.on_commit = self._note_commit
         self._session = session
         if self._http_address is not None:

@@ -12,7 +12,7 @@ from flowlog.streams.runtime.jobs.scheduler import Scheduler
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 
 from .committer import Committer
-from .links import Links
+from .session_context import SessionContext
 from .step_runner import StepRunner
 
 
@@ -24,13 +24,13 @@ class Workload:
 
     def __init__(
         self,
-        links: Links,
+        context: SessionContext,
         tasks: TaskSet,
         steps: StepRunner,
         committer: Committer,
         scheduler: Scheduler,
     ) -> None:
-        self._links = links
+        self._context = context
         self._set = tasks
         self._steps = steps
         self._committer = committer
@@ -147,4 +147,4 @@ class Workload:
 
     def may_stay_open(self, duration_s: float) -> bool:
         """Whether the transaction will not time out within this time."""
-        return not self._links.output.is_expiring(duration_s)
+        return not self._context.output.is_expiring(duration_s)

@@ -412,7 +412,7 @@ def test_a_replaced_worker_that_hangs_is_not_believed(deployment):
     watch = old.client._connection.live_tables.versions
     wait_until(lambda: watch.current() and not watch.is_own_for_sure(), what="the lease's end")
     assert old.client.get(old.spent, "ada") == Spent(3)
-    guard = worker.worker._session.links.guard
+    guard = worker.worker._session.context.guard
     hangs = threading.Event()
     guard.poll = lambda: (hangs.set(), goes_on.wait())
     with closing(SimpleNamespace(close=goes_on.set)):
@@ -431,7 +431,7 @@ def test_caught_up_says_why_other_code_cannot_wait(deployment, monkeypatch):
     new, goes_on = deployment.new, threading.Event()
     with closing(SimpleNamespace(close=goes_on.set)):
         hangs = threading.Event()
-        guard = deployment.workers[1].worker._session.links.guard
+        guard = deployment.workers[1].worker._session.context.guard
         guard.poll = lambda: (hangs.set(), goes_on.wait())
         wait_until(hangs.is_set, what="the worker to hang")
         deployment.order("ada", 1)

@@ -19,7 +19,7 @@ from flowlog.streams.operators.joins import join_buffer, stream_join
 from flowlog.streams.operators.joins.hot_rows import HotRows
 from flowlog.streams.operators.joins.stream_join import StreamJoin
 from flowlog.streams.operators.rows import LEFT, RIGHT
-from flowlog.streams.runtime.steps.pulse import Pulse
+from flowlog.streams.runtime.steps.heartbeat import StepHeartbeat
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.serdes.stand_ins import StandIn, partial_decoder
@@ -214,19 +214,19 @@ def test_a_reach_that_is_too_long_for_c_is_joined_in_python():
     assert [result[1] for result in join.process([row("b", 2**62)], RIGHT)] == ["b"]
 
 
-def test_the_pulse_beats_between_pairs_and_may_end_the_batch():
-    pulse, calls = Pulse(), []
+def test_a_heartbeat_comes_between_pairs_and_may_end_the_batch():
+    heartbeat, calls = StepHeartbeat(), []
 
     def slow(left, right):
-        pulse.is_due = True
+        heartbeat.is_due = True
         calls.append(left)
 
-    join = make(function=pulse.before(slow), on_failure=lambda *_: calls.append("failed"))
+    join = make(function=heartbeat.before(slow), on_failure=lambda *_: calls.append("failed"))
     join.process([row("a"), row("b")])
-    pulse.on_beat = lambda: calls.append("beat")
+    heartbeat.on_beat = lambda: calls.append("beat")
     join.process([row("x")], RIGHT)
     assert calls == ["a", "beat", "b"]
-    pulse.on_beat = sys.exit
+    heartbeat.on_beat = sys.exit
     with pytest.raises(SystemExit):
         join.process([row("y")], RIGHT)
     assert calls == ["a", "beat", "b"]

@@ -39,8 +39,8 @@ class SteppedWorker:
         self.worker.machine.at = self._at
         self.worker.step()
         self.session = self.worker.session
-        self.input, self.output = self.session.links.input, self.session.links.output
-        self.stop = self.session.links.stop
+        self.input, self.output = self.session.context.input, self.session.context.output
+        self.stop = self.session.context.stop
         self.tasks = self.session.tasks.running
         self._write, self.cluster.write = self.cluster.write, self._note_write
         self.now_s += 0.2
@@ -57,11 +57,11 @@ class SteppedWorker:
 
     @property
     def versions(self):
-        return self.session.links.guard._log.versions
+        return self.session.context.guard._log.versions
 
     @versions.setter
     def versions(self, versions):
-        self.session.links.guard._log.versions = versions
+        self.session.context.guard._log.versions = versions
 
     def assign(self, *parts):
         """A rebalance that adds these partitions. Their restores end with the next step."""

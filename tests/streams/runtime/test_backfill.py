@@ -113,7 +113,7 @@ class World:
                 return
             if point == "flushed" and self.random.random() < 0.5:
                 raise CommitRefusedError("fenced")
-            worker.member = worker.session.links.input.member
+            worker.member = worker.session.context.input.member
             worker.kill()
             raise Killed
 

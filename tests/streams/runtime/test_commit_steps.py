@@ -44,7 +44,7 @@ def test_no_offset_is_committed_for_an_input_that_has_grown(start, processing):
     run = start(counting(processing=processing), FIRST, SECOND)
     run.step({FIRST: 1})
     run.tasks[TWO].progress.needs_commit = True
-    run.session.links.admin.add_partitions("in", 3)
+    run.session.context.admin.add_partitions("in", 3)
     before = len(run.cluster.read("app-seen-changelog"))
     with pytest.raises(TopologyError, match="partition count"):
         run.session.committer.commit()
@@ -58,7 +58,7 @@ def test_the_partitions_are_counted_once_and_only_after_new_input(start, process
     run = start(counting(processing=processing), FIRST)
     run.step({FIRST: count})
     run.task.progress.needs_commit = True
-    check = spy(run.session.links.topics, "check_before_commit")
+    check = spy(run.session.context.topics, "check_before_commit")
     assert run.session.committer.commit() is True
     assert (check.call_count, run.commit_count()) == (count, 1)
 
@@ -82,7 +82,7 @@ def command_for(partition_by_count):
 
 def test_an_aggregate_does_not_count_partitions_for_its_own_keys(start):
     run, topics = start_aggregate(start, summing()[0])
-    check = spy(run.session.links.topics, "check_before_commit")
+    check = spy(run.session.context.topics, "check_before_commit")
     run.write((topics.commands, 0), row=command_for({2: 0}))
     run.step()
     run.step(after_s=1)
@@ -94,7 +94,7 @@ def test_an_aggregate_does_not_count_partitions_for_its_own_keys(start):
 def test_events_and_outcomes_stay_with_their_state_when_the_topics_have_grown(start):
     run, topics = start_aggregate(start, summing()[0])
     for topic in topics:
-        run.session.links.admin.add_partitions(topic, 4)
+        run.session.context.admin.add_partitions(topic, 4)
     run.write((topics.commands, 0), row=command_for({2: 0, 4: 2}))
     run.step()
     for topic in topics.events, topics.outcomes:
@@ -107,7 +107,7 @@ def test_an_aggregate_commits_nothing_that_depends_on_a_grown_topic(start, reaso
     if has_table := reason == "a table of the commands":
         sums.commands.count(name="asked")
     run, topics = start_aggregate(start, app)
-    run.session.links.admin.add_partitions(topics.commands, 3)
+    run.session.context.admin.add_partitions(topics.commands, 3)
     run.write((topics.commands, 0), row=command_for({2: 0 if has_table else 1, 3: 0}))
     with pytest.raises(TopologyError, match="partition count"):
         run.step(after_s=0.2)
@@ -116,7 +116,7 @@ def test_an_aggregate_commits_nothing_that_depends_on_a_grown_topic(start, reaso
 
 def test_a_worker_without_changes_neither_checks_nor_commits(start):
     run = start(counting(), FIRST)
-    check = spy(run.session.links.matches, "check_commit")
+    check = spy(run.session.context.matches, "check_commit")
     assert run.session.committer.commit() is True
     assert (check.call_count, run.commit_count()) == (0, 0)
 
@@ -125,7 +125,7 @@ def test_a_worker_without_changes_neither_checks_nor_commits(start):
 def test_a_commit_that_may_not_happen_sends_no_rows(start, refuser):
     run = start(counting(), FIRST)
     run.step({FIRST: 1})
-    getattr(run.session.links, refuser).check_commit = Mock(side_effect=refusal())
+    getattr(run.session.context, refuser).check_commit = Mock(side_effect=refusal())
     before = changelog_end(run)
     with pytest.raises(CommitRefusedError):
         run.session.committer.commit()
@@ -136,7 +136,7 @@ def test_a_commit_that_may_not_happen_sends_no_rows(start, refuser):
 def test_the_matching_topics_are_looked_up_only_when_a_task_leaves(start, released):
     run = start(counting(), FIRST)
     run.step({FIRST: 1})
-    refresh = spy(run.session.links.matches, "refresh")
+    refresh = spy(run.session.context.matches, "refresh")
     run.session.committer.commit(released=released)
     assert refresh.call_count == len(released)
 
@@ -146,7 +146,7 @@ def test_the_matching_topics_are_looked_up_only_when_a_task_leaves(start, releas
 )
 def test_a_commit_that_waits_for_a_broker_notices_a_deleted_topic(start, owner, check):
     def commit(offsets, member, give_up):
-        setattr(getattr(run.session.links, owner), check, Mock(side_effect=refusal()))
+        setattr(getattr(run.session.context, owner), check, Mock(side_effect=refusal()))
         return not give_up()
 
     run = start(counting(), FIRST)
@@ -172,7 +172,7 @@ def test_a_commit_without_an_answer_ends_the_tasks_and_their_transaction(start):
     run = start(counting(), FIRST)
     run.step({FIRST: 1})
     run.output.commit = lambda *_: False
-    forget = spy(run.session.links.guard, "forget")
+    forget = spy(run.session.context.guard, "forget")
     assert run.session.committer.commit() is False
     assert (run.tasks, set(forget.call_args_list[0].args[0])) == ({}, {FIRST})
     assert run.cluster.log("app-seen-changelog", 0).stable_offset == changelog_end(run)
@@ -241,7 +241,7 @@ def test_only_a_released_task_notes_its_changelog_end_between_two_flushes(start)
 def test_an_ordinary_commit_asks_the_cluster_for_no_offsets(start):
     run = start(counting(), FIRST)
     run.step({FIRST: 1})
-    asked = spy(run.session.links.admin, "end_offsets")
+    asked = spy(run.session.context.admin, "end_offsets")
     run.session.committer.commit()
     asked.assert_not_called()
 
@@ -256,7 +256,7 @@ def test_a_task_without_state_leaves_without_a_look_at_the_commits(start):
 def test_a_changelog_end_that_is_unknown_fails_no_commit(start, caplog):
     run = start(counting(), FIRST)
     run.step({FIRST: 1})
-    run.session.links.admin.end_offsets = Mock(side_effect=ClientError("away", code="TIMED_OUT"))
+    run.session.context.admin.end_offsets = Mock(side_effect=ClientError("away", code="TIMED_OUT"))
     assert run.session.committer.commit(released=[ONE])
     assert "a restart will restore more" in caplog.text
 
@@ -275,7 +275,7 @@ def test_stores_are_flushed_once_in_each_interval(start):
 def test_a_commit_offers_its_offsets_for_the_trimming_of_repartition_topics(start):
     part = "app-keyed-repartition", 0
     run = start(rekeying(), part)
-    trim = spy(run.session.links.topics, "maybe_trim")
+    trim = spy(run.session.context.topics, "maybe_trim")
     run.tasks[TaskId(1, 0)].progress.needs_commit = True
     run.session.committer.commit()
     assert [(one.topic, one.partition) for one in trim.call_args.args[0]] == [part]
@@ -284,9 +284,9 @@ def test_a_commit_offers_its_offsets_for_the_trimming_of_repartition_topics(star
 def test_an_idle_worker_trims_what_it_has_committed_earlier(start):
     part = "app-keyed-repartition", 0
     run = start(rekeying(), part)
-    links = run.session.links
-    trim = spy(links.admin, "delete_records")
-    links.topics.maybe_trim([Committed(*part, 7, "")])
+    context = run.session.context
+    trim = spy(context.admin, "delete_records")
+    context.topics.maybe_trim([Committed(*part, 7, "")])
     run.now_s += TRIM_S
     run.input.keep_alive()
     run.step()
@@ -306,7 +306,7 @@ def test_a_rollback_is_counted_and_drops_the_results_that_were_sent_early(start,
     app.topic("in", value=int).to("out")
     run = start(app, FIRST)
     run.step({FIRST: 2})
-    forget = spy(run.session.links.guard, "forget")
+    forget = spy(run.session.context.guard, "forget")
     resume = spy(run.input, "resume")
     run.session.committer.roll_back()
     assert (run.session.tasks.counters.rollbacks, resume.called) == (1, True)
@@ -326,7 +326,7 @@ def test_a_rollback_tells_the_new_tasks_when_they_have_started(start, monkeypatc
 
 def test_a_rollback_ends_the_tasks_if_other_topics_match_now(start):
     run = start(counting(), FIRST)
-    run.session.links.matches.refresh = lambda: True
+    run.session.context.matches.refresh = lambda: True
     run.session.committer.roll_back()
     assert run.tasks == {}
 
@@ -429,14 +429,14 @@ def test_a_flush_goes_on_once_its_call_has_ended_and_a_leaving_task_names_no_wor
 def test_the_time_of_a_commit_includes_its_look_at_the_topics(start):
     run = start(counting(), FIRST)
     started_s, on_commit = run.now_s, spy(run.session.committer, "on_commit")
-    run.session.links.matches.refresh = lambda: run.cluster.clock.advance(2)
+    run.session.context.matches.refresh = lambda: run.cluster.clock.advance(2)
     run.session.committer.commit(released=[ONE])
     on_commit.assert_called_once_with(started_s)
 
 
 def test_a_stopping_worker_counts_the_time_that_its_checks_take(start):
     def commit(offsets, member, give_up):
-        run.session.links.topics.maybe_check = lambda: run.cluster.clock.advance(99)
+        run.session.context.topics.maybe_check = lambda: run.cluster.clock.advance(99)
         return not give_up()
 
     run = start(counting(), FIRST)
@@ -448,12 +448,12 @@ def test_a_stopping_worker_counts_the_time_that_its_checks_take(start):
 
 def test_a_commit_whose_topic_is_gone_waits_for_no_other_check(start):
     def commit(offsets, member, give_up):
-        run.session.links.matches.check_commit = Mock(side_effect=refusal())
+        run.session.context.matches.check_commit = Mock(side_effect=refusal())
         return not give_up()
 
     run = start(counting(), FIRST)
     run.step({FIRST: 1})
-    run.output.commit, check = commit, spy(run.session.links.topics, "maybe_check")
+    run.output.commit, check = commit, spy(run.session.context.topics, "maybe_check")
     with pytest.raises(CommitRefusedError):
         run.session.committer.commit()
     check.assert_not_called()
@@ -471,7 +471,7 @@ def test_no_step_is_flushed_once_the_cluster_has_lost_commits(start):
 
 def test_a_commit_tells_the_steps_whether_to_release_what_they_hold_back(start, monkeypatch):
     run = start(counting(), FIRST)
-    monkeypatch.setattr(type(run.session.links.guard), "releases_updates", True)
+    monkeypatch.setattr(type(run.session.context.guard), "releases_updates", True)
     told = spy(run.task.pipeline, "set_releases_updates")
     run.session.committer.commit(released=[ONE])
     told.assert_called_once_with(True)

@@ -200,7 +200,7 @@ def test_a_worker_rejoins_when_a_topic_has_grown(start):
     run, joins = start(counting(), FIRST), []
     run.input.rejoin = lambda: joins.append(None)
     run.step()
-    run.session.links.topics.take_growth = lambda: True
+    run.session.context.topics.take_growth = lambda: True
     run.step()
     assert len(joins) == 1
 

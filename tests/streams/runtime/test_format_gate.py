@@ -50,7 +50,7 @@ class Site:
 
     def allows(self, number):
         [session] = self.simulation.sessions()
-        return session.links.formats.allows(number)
+        return session.context.formats.allows(number)
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""What keeps a trickle cheap: gathered input, rare passes, and marks that tasks share."""
+"""What keeps a trickle cheap: polls that linger, rare passes, and marks that tasks share."""
 
 from unittest.mock import Mock
 
@@ -12,45 +12,45 @@ from flowlog.streams.runtime import mark_readers, pacing
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
 
 
-def gathered_s(run, counts=None):
+def linger_s(run, counts=None):
     """How long the next pass lets its input arrive; None if it takes it as it comes."""
-    run.input.gather = gather = Mock(wraps=type(run.input).gather.__get__(run.input))
+    run.input.linger = linger = Mock(wraps=type(run.input).linger.__get__(run.input))
     run.step(counts)
-    return gather.call_args.args[0] if gather.called else None
+    return linger.call_args.args[0] if linger.called else None
 
 
 def test_a_trickle_arrives_until_shortly_before_the_next_commit(start):
     run = start(counting(), FIRST)
     run.step({FIRST: 1}, after_s=1)
     assert run.commit_count() == 1, "after a pause, a record is committed at once"
-    assert gathered_s(run, {FIRST: 1}) == pytest.approx(0.1 * (1 - pacing.EARLY_SHARE))
+    assert linger_s(run, {FIRST: 1}) == pytest.approx(0.1 * (1 - pacing.EARLY_SHARE))
 
 
 def test_a_join_looks_at_its_topics_more_often(start):
     run = start(joining(), FIRST, OTHER)
     run.step({OTHER: 1}, after_s=1)
     run.step(after_s=0.1)
-    assert gathered_s(run) == TIMING.arrival_s / 2
+    assert linger_s(run) == TIMING.arrival_s / 2
 
 
 def test_results_that_are_visible_before_their_commit_are_not_delayed(start):
     run = start(counting(processing="at_least_once"), FIRST)
     run.step({FIRST: 1}, after_s=1)
-    assert gathered_s(run) is None
+    assert linger_s(run) is None
 
 
 def test_a_backlog_and_slow_steps_do_not_wait(start):
     run = start(counting(), FIRST)
     run.step({FIRST: 1}, after_s=1)
     run.step({FIRST: BATCH_RECORDS})
-    assert gathered_s(run) is None
+    assert linger_s(run) is None
     run.step(after_s=0.2)
-    assert (run.committed[FIRST], gathered_s(run)) == (1 + BATCH_RECORDS, None)
+    assert (run.committed[FIRST], linger_s(run)) == (1 + BATCH_RECORDS, None)
     run.session.loop._steps.busy_s += 0.05
     run.step({FIRST: 1}, after_s=2)
-    assert gathered_s(run) is None
+    assert linger_s(run) is None
     run.step({FIRST: 1}, after_s=2)
-    assert gathered_s(run)
+    assert linger_s(run)
 
 
 def test_a_worker_without_input_looks_at_its_tasks_less_often(start):

@@ -253,7 +253,7 @@ def test_code_without_the_step_is_refused_until_its_records_are_done(monkeypatch
     bench = Bench(monkeypatch, independent)
     other = fl.App("app")
     other.topic("in", key=str, value=int).to("out")
-    admin, topology = bench.session.links.admin, other.topology()
+    admin, topology = bench.session.context.admin, other.topology()
     bench.send(5)
     bench.run(1)
     [refusal] = problems(topology, take_inventory(admin, "app", topology))
@@ -277,7 +277,7 @@ def test_a_migration_is_refused_while_its_tables_updates_wait(monkeypatch):
     bench = Bench(monkeypatch, partial(spending, Euros))
     later = fl.App("app")
     spending(Cents, bench, later, later.topic("in", key=str, value=int)).migrate(to_cents)
-    admin, topology = bench.session.links.admin, later.topology()
+    admin, topology = bench.session.context.admin, later.topology()
     bench.send(5)
     bench.run(1)
     [refusal] = problems(topology, take_inventory(admin, "app", topology))
@@ -290,7 +290,7 @@ def test_records_that_were_deleted_from_the_topic_count_as_a_loss(monkeypatch, c
     bench = Bench(monkeypatch, independent)
     bench.send(5)
     bench.run(1)
-    admin, before = bench.session.links.admin, noted_losses()["input"]
+    admin, before = bench.session.context.admin, noted_losses()["input"]
     bench.cluster.trims = True
     admin.delete_records(admin.end_offsets([Partition(CALLS, 0)]))
     crash(bench)

@@ -143,7 +143,7 @@ def test_a_worker_without_partitions_is_ready_if_it_is_spare(
     for number, member in enumerate(members.split(",")):
         run.commit_for("app", ("in", number), 0, TaskPosition(member=member))
     assert (run.unready_reason() is None) == is_ready
-    run.session.links.quick_admin.positions = away
+    run.session.context.quick_admin.positions = away
     assert run.unready_reason()
 
 

@@ -23,7 +23,7 @@ class Live:
 
     def __init__(self, run):
         self.run = run
-        self._start_ms = run.session.links.clock.now_ms() // 1000 * 1000
+        self._start_ms = run.session.context.clock.now_ms() // 1000 * 1000
 
     def send(self, part, second, value=1, *, key=b"k", transaction=None):
         value = value if isinstance(value, bytes) else json.dumps(value).encode()
@@ -181,7 +181,7 @@ def test_doctor_names_a_function_that_hangs(start):
 
     @app.stream(app.topic("in", value=int))
     def look_up_price(number: int) -> None:
-        run.session.links.clock.advance(70)
+        run.session.context.clock.advance(70)
         with ThreadPoolExecutor() as http_thread:
             seen.append(http_thread.submit(activity_of, run).result())
 

@@ -650,7 +650,7 @@ def test_in_a_rebuild_a_task_finishes_when_nothing_is_hidden_below_its_limit(sta
     if is_below:
         run.hide(FIRST, 3)
     run.versions = STOPPING
-    run.session.links.guard.poll()
+    run.session.context.guard.poll()
     run.hide(FIRST, 3)
     run.step(after_s=1)
     assert run.position(FIRST).finished == (0 if is_below else 7)
@@ -675,7 +675,7 @@ def test_after_a_rebuild_records_wait_for_what_is_hidden_beyond_the_old_limit(st
     abort = run.hide(OTHER)
     for count in 1, 0, 0:
         run.step({FIRST: count}, after_s=0.21)
-    VersionLog(run.session.links.admin, "app").append(run.versions.settled(live=2))
+    VersionLog(run.session.context.admin, "app").append(run.versions.settled(live=2))
     for _ in range(8):  # The worker starts a session with all steps.
         run.step(after_s=0.2)
     assert run.worker.session.tasks.running

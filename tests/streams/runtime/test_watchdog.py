@@ -81,7 +81,7 @@ class Burst:
         def slow(number: int) -> int:
             self.calls.append(number)
             self.run.now_s += call_s
-            self.run.session.watchdog._pulse.is_due = True
+            self.run.session.watchdog._heartbeat.is_due = True
             self.on_call()
             return number
 

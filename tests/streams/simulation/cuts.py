@@ -136,7 +136,7 @@ class Story:
             self._run_until(lambda: self._network.now_s > self._began_s + OUTAGE_S)
         else:
             self._check_that_results_resume()
-        if self._fault is quorum_vanishes and any(one.links.stop.is_set() for one in sessions):
+        if self._fault is quorum_vanishes and any(one.context.stop.is_set() for one in sessions):
             self.problems.append("a worker gave up its tasks while the cluster was away")
         if self._cut_off is not None and (healthy := self._left_group - self._cut_off):
             self.problems.append(f"{healthy} made way, but was not cut off")

@@ -81,7 +81,7 @@ class HostSimulation(WorkerSimulation):
     def _read_worker(self, app, host):
         if not ((worker := self.workers.get(host)) and worker.session):
             return "no response"
-        member_id, silent = worker.session.links.input.member_id(), worker.reach.silent_brokers
+        member_id, silent = worker.session.context.input.member_id(), worker.reach.silent_brokers
         return WorkerReport(app=app, run_id="", member_id=member_id, silent_brokers=silent)
 
     def _at_point(self, host, point):

@@ -74,7 +74,7 @@ BUGS = {
         "self._steps.send(task); task.pipeline.written(task._inputs_read(), task._stamp.number)",
     ),
     "a rollback leaves the transaction open": Bug(
-        "runtime.committer:Committer.roll_back", "links.output.roll_back()", "pass"
+        "runtime.committer:Committer.roll_back", "context.output.roll_back()", "pass"
     ),
     "a rollback keeps the state of the tasks": Bug(
         "runtime.committer:Committer.roll_back", "self._tasks.roll_back()", "pass"

@@ -53,7 +53,7 @@ class Shop(WorkerSimulation):
         self.write("shop-sums-commands", (b"ada", value, self.cluster.clock.now_ms(), None, None))
 
     def leave_unread(self, topic, amount):
-        self.sessions()[0].links.input.pause([(topic, 0)])
+        self.sessions()[0].context.input.pause([(topic, 0)])
         self.add(amount)
         self.run_for(1)
 

@@ -131,7 +131,7 @@ def test_a_standby_never_answers_with_a_row_of_the_old_type():
         seen = set()
         for _ in range(800):
             simulation.run_for(0.1)
-            new = (one for one in simulation.sessions() if one.links.topics.migrations_id)
+            new = (one for one in simulation.sessions() if one.context.topics.migrations_id)
             found = (one.standbys.standby_of("spent", n) for one in new for n in (0, 1))
             seen |= {b"cents" in row for x in found if x for _, row in x[0].scan(b"", None)}
         assert seen == {True}

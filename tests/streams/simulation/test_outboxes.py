@@ -92,7 +92,7 @@ def test_an_erasure_reports_no_calls_if_the_key_has_had_them(outage):
 def test_a_reset_is_refused_while_events_wait_in_the_outbox(outage, has_code):
     end_outage(outage)
     session = outage.simulation.sessions()[0]
-    session.links.input.pause([(OUTBOX, 0)])
+    session.context.input.pause([(OUTBOX, 0)])
     outage.take_orders(1, within_s=0)
     outage.simulation.run_for(1)
     outage.stop_all()

@@ -36,7 +36,7 @@ def test_a_new_version_publishes_its_types_only_at_the_switch():
         command = simulation.command(commands.rebuild(simulation, counting(2, fl.int64)))
         while len(simulation.sessions()) < 2 and not command.outcome.done():
             simulation.run_for(0.01)
-        assert not simulation.sessions()[-1].links.guard.role.is_live
+        assert not simulation.sessions()[-1].context.guard.role.is_live
         assert not any(
             b"int64" in one.value() for one in simulation.cluster.read(types_topic("shop"))
         )

@@ -53,7 +53,7 @@ class JoinSide(NamedTuple):
     after_ms: int
     late_ms: int
     join: Callable[[Any, Any], Any]
-    pulse: Any
+    heartbeat: Any
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
     decode_other: Callable[[bytes], Any]
@@ -161,7 +161,7 @@ class StreamJoin(Operator):
         results: list[Joined] = []
         other = RIGHT if side == LEFT else LEFT
         is_left = side == LEFT
-        join, pulse = inlined(self._join)
+        join, heartbeat = inlined(self._join)
         encode = self._serdes[side].encode
         decode = self._readers[side]
         decode_other = self._readers[other]
@@ -216,8 +216,8 @@ class StreamJoin(Operator):
                         matches.append(partner_sequence)
                     if value is UNSET:
                         value = decode(encoded)
-                    if pulse.is_due:
-                        pulse.beat()
+                    if heartbeat.is_due:
+                        heartbeat.beat()
                     if (partner_value := decoded.get(partner_sequence)) is None:
                         partner_value = decode_other(partner)
                         if shares_others:

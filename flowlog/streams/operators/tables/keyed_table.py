@@ -206,7 +206,7 @@ class KeyedTable(KeyedStates):
         entries = self._young
         dirty = self._dirty
         init = self._fold.init
-        fold, pulse = inlined(self._fold.function)
+        fold, heartbeat = inlined(self._fold.function)
         guard = self._guard
         bind = self._fold.bind
         if guard is not None:
@@ -225,8 +225,8 @@ class KeyedTable(KeyedStates):
                 else:  # `Fold.next_state`, without the cost of calling it
                     if bind is not None:
                         bind(message, key, timestamp_ms)
-                    if pulse.is_due:
-                        pulse.beat()
+                    if heartbeat.is_due:
+                        heartbeat.beat()
                     state = entry.value
                     state = fold(init() if state is UNSET else state, value)
                     if state is None:

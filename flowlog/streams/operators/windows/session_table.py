@@ -52,7 +52,7 @@ class SessionTable(SpanTable):
         if guard is not None and is_plain:
             rows = guard.folding_ahead(self._fold, rows, self._session_finder())
         spans_of = (self._spans if is_plain else {}).get
-        fold, pulse = inlined(self._fold.function)
+        fold, heartbeat = inlined(self._fold.function)
         clock_ms = 0
         open_from_ms = -wait_ms
         for row in rows:
@@ -80,8 +80,8 @@ class SessionTable(SpanTable):
                 if guard is not None:
                     state = guard.next_state(self._fold, last, row)
                 else:  # `Fold.next_state`, without the cost of calling it
-                    if pulse.is_due:
-                        pulse.beat()
+                    if heartbeat.is_due:
+                        heartbeat.beat()
                     if (state := fold(last.value, value)) is None:
                         self._fold.refuse_none()
             except Exception as error:

@@ -122,7 +122,7 @@ class WindowTable(WindowedFold):
             return
         dirty = self._dirty
         init = self._fold.init
-        fold, pulse = inlined(self._fold.function)
+        fold, heartbeat = inlined(self._fold.function)
         guard = self._guard
         bind = self._fold.bind
         size_ms = self._window.size_ms
@@ -153,8 +153,8 @@ class WindowTable(WindowedFold):
                 else:  # `Fold.next_state`, without the cost of calling it
                     if bind is not None:
                         bind(message, key, timestamp_ms)
-                    if pulse.is_due:
-                        pulse.beat()
+                    if heartbeat.is_due:
+                        heartbeat.beat()
                     state = entry.value
                     state = fold(init() if state is UNSET else state, value)
                     if state is None:
@@ -208,7 +208,7 @@ class WindowTable(WindowedFold):
         dirty = self._dirty
         init = self._fold.init
         bind = self._fold.bind
-        fold, pulse = inlined(self._fold.function)
+        fold, heartbeat = inlined(self._fold.function)
         part_ms = gcd(self._window.size_ms, self._window.every_ms)
         parts: dict[int, dict[bytes, list[Entry]]] = {}
         part: dict[bytes, list[Entry]] = {}
@@ -245,8 +245,8 @@ class WindowTable(WindowedFold):
                     if bind is not None:
                         bind(message, key, timestamp_ms)
                     for entry in entries:
-                        if pulse.is_due:
-                            pulse.beat()
+                        if heartbeat.is_due:
+                            heartbeat.beat()
                         state = entry.value
                         state = fold(init() if state is UNSET else state, value)
                         if state is None:

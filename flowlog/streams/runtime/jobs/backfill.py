@@ -48,7 +48,7 @@ class BackfillJob(Job[Backfills]):
         self._reading: dict[TopicPart, Backfills] = {}
 
     def join(self, task: Task, last: TaskPosition) -> Backfills:
-        return Backfills(task, self._tools.around, last)
+        return Backfills(task, self._tools.task_context, last)
 
     def poll(self, shares: Sequence[Backfills]) -> Sequence[Backfills]:
         pending = [share for share in shares if share.pending]
@@ -108,13 +108,13 @@ class BackfillJob(Job[Backfills]):
     def _assign(self, wanted: Mapping[TopicPart, Backfills]) -> None:
         self._reading = {}
         offsets = self._fit_ranges(wanted) if wanted else {}
-        self._reader = self._reader or self._links.admin.open_reader()
+        self._reader = self._reader or self._session_context.admin.open_reader()
         self._reader.assign(offsets)
         self._reading = {part: wanted[part] for part in offsets}
 
     def _fit_ranges(self, shares: Mapping[TopicPart, Backfills]) -> dict[TopicPart, int]:
         """Limit the backfills to what their partitions hold; return where the unfinished ones go on."""
-        ranges = self._links.admin.offset_ranges([Partition(*part) for part in shares])
+        ranges = self._session_context.admin.offset_ranges([Partition(*part) for part in shares])
         offsets = {}
         for part, share in shares.items():
             backfill = share.pending[0]
@@ -137,7 +137,7 @@ class BackfillJob(Job[Backfills]):
         if backfill.offset < start_offset:
             place = Partition(*share.part)
             names = ", ".join(backfill.targets)
-            topology = self._links.topics.topology
+            topology = self._session_context.topics.topology
             if place.topic in topology.stream_topics() - topology.accepted_missing:
                 raise input_missing(
                     place.topic,
@@ -149,10 +149,12 @@ class BackfillJob(Job[Backfills]):
             share.note_deleted(start_offset)
 
     def _note_start(self, share: Backfills, part: Partition) -> None:
-        app = self._links.app
+        app = self._session_context.app
         names = ", ".join(share.pending[0].targets)
         log.info("%s: backfills %s from %s", app, names, part)
-        if "compact" in self._links.admin.topic_settings(part.topic).get("cleanup.policy", ""):
+        if "compact" in self._session_context.admin.topic_settings(part.topic).get(
+            "cleanup.policy", ""
+        ):
             log.warning(_COMPACTED, app, part, names)
 
     def _give(
@@ -164,7 +166,7 @@ class BackfillJob(Job[Backfills]):
         if not messages and seen_end <= backfill.offset:
             return
         if (messages[0].offset() if messages else seen_end) > backfill.offset + 1:  # 1: a marker
-            start_offset = self._links.admin.offset_ranges([place])[place].start
+            start_offset = self._session_context.admin.offset_ranges([place])[place].start
             self._note_deleted(share, min(start_offset, backfill.end_offset))
         offset = max(seen_end, messages[-1].offset() + 1 if messages else 0)
         count = bisect_left(messages, backfill.end_offset, key=lambda message: message.offset())
@@ -191,11 +193,11 @@ class BackfillJob(Job[Backfills]):
             )
         }
         if written:
-            for part, end_offset in self._links.quick_admin.end_offsets(written).items():
+            for part, end_offset in self._session_context.quick_admin.end_offsets(written).items():
                 written[part].set_range(0, end_offset)
 
     def _is_written(self, topic: str, positions: Positions) -> bool:
-        writers = self._links.topics.topology.writers_of(topic)
+        writers = self._session_context.topics.topology.writers_of(topic)
         destinations = {
             name: [
                 written.destination.name for written in writer.writes if written.topic.name == topic

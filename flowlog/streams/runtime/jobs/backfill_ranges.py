@@ -22,7 +22,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.operators.event_sourcing import command_records
 from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider
 from flowlog.streams.refusals import cannot_backfill, sink_was_removed
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import unpack_value
@@ -48,15 +48,15 @@ class Backfills(Share):
     It holds the input while it reads earlier records, and holds the queries as of the last commit.
     """
 
-    def __init__(self, task: Task, around: Surroundings, last: TaskPosition) -> None:
+    def __init__(self, task: Task, task_context: TaskContext, last: TaskPosition) -> None:
         """Find the backfills that are due.
 
         Raises:
             StateError: a table cannot get each earlier record once.
         """
         super().__init__(task)
-        self._around = around
-        self._has_histories = bool(history_inputs(around.topology, task.sub_topology))
+        self._task_context = task_context
+        self._has_histories = bool(history_inputs(task_context.topology, task.sub_topology))
         self._sources = {source.topic.name: source for source in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
         self._retimed = _stores_in(last.retimed)
@@ -112,8 +112,8 @@ class Backfills(Share):
         backfill = self.pending[0]
         task = self.task
         if backfill.partition >= 0:
-            place = self._around.topology.partitioner_of(task.sub_topology)
-            count = self._around.partition_counts[backfill.topic]
+            place = self._task_context.topology.partitioner_of(task.sub_topology)
+            count = self._task_context.partition_counts[backfill.topic]
             messages = [
                 message
                 for message in messages
@@ -131,7 +131,7 @@ class Backfills(Share):
         try:
             self._run(messages)
             # The records of a history, or of several partitions, do not come in the order of time.
-            if not (self._has_histories or self._around.topology.placement.number):
+            if not (self._has_histories or self._task_context.topology.placement.number):
                 self.pending[0] = replace(self.pending[0], time_ms=pipeline.stream_time_ms)
         finally:
             pipeline.stream_time_ms = time_ms
@@ -199,7 +199,7 @@ class Backfills(Share):
 
     def _inherited(self, last: TaskPosition) -> Iterator[Backfill]:
         yield from filter(self._is_inherited, last.backfills)
-        for topics in self._around.topology.aggregate_topics():
+        for topics in self._task_context.topology.aggregate_topics():
             for topic in (topics.events, topics.outcomes):
                 if topic not in self._sources:
                     continue
@@ -208,8 +208,8 @@ class Backfills(Share):
                     yield from self._in_earlier_partitions(topic, (owner.name,))
 
     def _in_earlier_partitions(self, topic: str, names: tuple[str, ...]) -> Iterator[Backfill]:
-        if self._around.topology.placement.number:
-            count = self._around.partition_counts[topic]
+        if self._task_context.topology.placement.number:
+            count = self._task_context.partition_counts[topic]
             for number in earlier_partitions(self.task.partition, count):
                 yield Backfill(topic, names, 0, END_UNKNOWN, number)
 

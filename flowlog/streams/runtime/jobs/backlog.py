@@ -138,7 +138,9 @@ class BacklogJob(Job[BacklogShare]):
         super().__init__(tools)
         self._backlog = tools.backlog
         self._kept = tools.backlog and tools.backlog.kept
-        self._own = _Steps(tools.links.topics.topology, tools.backlog) if tools.backlog else None
+        self._own = (
+            _Steps(tools.session_context.topics.topology, tools.backlog) if tools.backlog else None
+        )
 
     def join(self, task: Task, last: TaskPosition) -> BacklogShare:
         if self._backlog is None or self._own is None:
@@ -177,7 +179,7 @@ class BacklogJob(Job[BacklogShare]):
 
     def _is_at_rest(self, shares: Sequence[BacklogShare]) -> bool:
         """Whether all that leads to its steps is processed and committed. Other input may go on."""
-        topics = self._links.topics
+        topics = self._session_context.topics
         own = self._own
         assert own is not None, "it has a backlog"
         if len(shares) < sum(
@@ -193,9 +195,9 @@ class BacklogJob(Job[BacklogShare]):
                 is_held = any(own.kept.intersection(other.held_times()) for other in others)
                 if is_held or not share.task.has_committed_all:
                     return False
-        ends = self._links.quick_admin.end_offsets(list(readers)) if readers else {}
+        ends = self._session_context.quick_admin.end_offsets(list(readers)) if readers else {}
         for part, end in ends.items():
-            limit = self._links.guard.limit((part.topic, part.number))
+            limit = self._session_context.guard.limit((part.topic, part.number))
             wanted = end if limit is None else min(end, limit)
             if readers[part].progress.processed_offset(part.topic) < wanted:
                 return False

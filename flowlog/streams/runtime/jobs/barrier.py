@@ -10,7 +10,7 @@ from math import inf
 from typing import Final
 
 from flowlog.streams.ports import TopicPart
-from flowlog.streams.runtime.links import Links
+from flowlog.streams.runtime.session_context import SessionContext
 from flowlog.streams.stored.positions import TaskPosition
 
 CHECK_S: Final = 0.2
@@ -25,8 +25,8 @@ class Barriers:
     The jobs of a session share it, so that a pass reads the app's commits once at most.
     """
 
-    def __init__(self, links: Links) -> None:
-        self._links = links
+    def __init__(self, session_context: SessionContext) -> None:
+        self._session_context = session_context
         self._passed: set[Hashable] = set()
         self._next_check_s = -inf
         self._is_checking = False
@@ -40,7 +40,7 @@ class Barriers:
         """Whether this is one of the passes in which the jobs ask the cluster."""
         if (
             not self._is_checking
-            and (now_s := self._links.clock.monotonic_s()) >= self._next_check_s
+            and (now_s := self._session_context.clock.monotonic_s()) >= self._next_check_s
         ):
             self._is_checking = True
             self._next_check_s = now_s + CHECK_S
@@ -49,7 +49,7 @@ class Barriers:
     def positions(self) -> Positions:
         """The app's commits, as read in this pass. Raises ClientError."""
         if self._positions is None:
-            self._positions = self._links.quick_admin.positions(self._links.app)
+            self._positions = self._session_context.quick_admin.positions(self._session_context.app)
         return self._positions
 
     def has_passed(self, point: Hashable, is_reached: Callable[[Positions], bool]) -> bool:

@@ -87,8 +87,8 @@ class ClockJob(Job[ClockShare]):
         end = self._tools.input_end
         own = [share for share in shares if share.stages]
         if end.stops_clock and end.clock_ms is None:
-            end.clock_ms = self._tools.around.wall_clock()
-        role = self._links.guard.role
+            end.clock_ms = self._tools.task_context.wall_clock()
+        role = self._session_context.guard.role
         for share in own:
             if share.task.pipeline.views is not None and not share.task.shares.holds_input:
                 share.task.pipeline.views.maybe_read_clock()

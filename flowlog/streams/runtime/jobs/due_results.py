@@ -154,7 +154,7 @@ class DueResultsJob(Job[DueShare]):
             with self._steps.calling(task):
                 share.stages[-1].emit_due(CHUNK_ROWS)
                 task.pipeline.process_stages()
-            share.maybe_defer_commit(self._links.clock.monotonic_s())
+            share.maybe_defer_commit(self._session_context.clock.monotonic_s())
             self._steps.maybe_send(task)
             if is_over():
                 break

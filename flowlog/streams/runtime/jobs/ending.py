@@ -106,7 +106,7 @@ class EndJob(Job[EndShare]):
 
     def _is_at_rest(self, shares: Sequence[EndShare]) -> bool:
         """Whether all tasks run here, have processed all their input, and have committed it."""
-        topics = self._links.topics
+        topics = self._session_context.topics
         tasks = [share.task for share in shares]
         parts = topics.topology.sub_topologies
         if len(tasks) < sum(sub_topology.task_count(topics.counts) for sub_topology in parts):
@@ -116,7 +116,7 @@ class EndJob(Job[EndShare]):
         readers = {Partition(*part): task for task in tasks for part in task.parts}
         return all(
             readers[part].progress.processed_offset(part.topic) >= end
-            for part, end in self._links.quick_admin.end_offsets(list(readers)).items()
+            for part, end in self._session_context.quick_admin.end_offsets(list(readers)).items()
         )
 
     def _plan(self, shares: Sequence[EndShare]) -> bool:
@@ -132,7 +132,7 @@ class EndJob(Job[EndShare]):
         stages = [
             (share, stage) for share in shares for stage in share.task.pipeline.operator_stages
         ]
-        self._order = self._order or _in_order_of_flow(self._links.topics.topology)
+        self._order = self._order or _in_order_of_flow(self._session_context.topics.topology)
         for node in self._order:
             for share, stage in stages:
                 if stage.node is node:

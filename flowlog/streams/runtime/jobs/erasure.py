@@ -73,8 +73,8 @@ class ErasureJob(Job[ErasureShare]):
     def __init__(self, tools: JobTools) -> None:
         """Read the log, so that no task starts without it."""
         super().__init__(tools)
-        self._log = ErasureLog(tools.links.admin, tools.links.app).read()
-        self._erased = tools.around.erased
+        self._log = ErasureLog(tools.session_context.admin, tools.session_context.app).read()
+        self._erased = tools.task_context.erased
         self._deleted_number = 0
         """The last erasure whose deletes all tasks have committed."""
         self._take_entries()
@@ -86,7 +86,7 @@ class ErasureJob(Job[ErasureShare]):
         """Read the erasure log, and set each task's goal. Raises StateError: ERASURES_LOST."""
         committed_number = max([share.progress.number for share in shares], default=0)
         with self._asking_cluster():
-            self._follow(max(committed_number, self._links.guard.last_erasure))
+            self._follow(max(committed_number, self._session_context.guard.last_erasure))
         self._take_entries()
         if not (committed_number or self._erased.requests):
             return ()
@@ -135,11 +135,15 @@ class ErasureJob(Job[ErasureShare]):
             self._log.read(), committed_number
         ):
             raise StateError(
-                f"{self._log.part.topic} lacks an erasure that {self._links.app} has carried out",
+                f"{self._log.part.topic} lacks an erasure that {self._session_context.app} has carried out",
                 code="ERASURES_LOST",
                 hint="restore the topic, or run flowlog app forget again for each erased key",
             )
-        if self._log.unfinished and self._links.guard.role.is_live and self._barriers.may_ask():
+        if (
+            self._log.unfinished
+            and self._session_context.guard.role.is_live
+            and self._barriers.may_ask()
+        ):
             self._check_tasks(self._log.unfinished[0])
 
     def _is_whole(self, erasures: ErasureLog, committed_number: int) -> bool:
@@ -157,8 +161,8 @@ class ErasureJob(Job[ErasureShare]):
 
     def _check_tasks(self, request: Erasure) -> None:
         """Find out how far all tasks are, and end the erasure if they have paused."""
-        admin = self._links.quick_admin
-        topics = self._links.topics
+        admin = self._session_context.quick_admin
+        topics = self._session_context.topics
         names = topics.topology.source_topics()
         positions = self._barriers.positions()
         parts = [Partition(name, number) for name in names for number in range(topics.counts[name])]
@@ -184,7 +188,7 @@ class ErasureJob(Job[ErasureShare]):
 
     def _set_goal(self, share: ErasureShare) -> None:
         erased = self._erased
-        is_live = self._links.guard.role.is_live
+        is_live = self._session_context.guard.role.is_live
         progress = share.progress
         goal = ErasureProgress(erased.current_era, has_paused=True)
         if (request := erased.in_progress) and is_live:
@@ -224,7 +228,7 @@ class ErasureJob(Job[ErasureShare]):
             return True
         with self._asking_cluster():
             parts = [Partition(name, task.partition) for name in unread]
-            for part, end in self._links.admin.stable_offsets(parts).items():
+            for part, end in self._session_context.admin.stable_offsets(parts).items():
                 waiting = task.inputs[part.topic].peek(0, 1)
                 task.next_offsets[part.topic] = waiting[0].offset() if waiting else end
             return True

@@ -83,8 +83,8 @@ class ReportJob(Job[ReportShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        self._erased = tools.around.erased
-        topology = tools.links.topics.topology
+        self._erased = tools.task_context.erased
+        topology = tools.session_context.topics.topology
         self._hops = cache(partial(topics_by_hop, topology))
         self._written = {
             topic: [written.topic.name for written in part.writes]
@@ -109,7 +109,9 @@ class ReportJob(Job[ReportShare]):
             try:
                 self._check(waiting)
             except ClientError as error:  # A topic of a pattern may have been deleted.
-                log.warning("%s: %s waits: %s", self._links.app, self.name, error, extra=RARELY)
+                log.warning(
+                    "%s: %s waits: %s", self._session_context.app, self.name, error, extra=RARELY
+                )
         return failing
 
     def need(self, share: ReportShare) -> Need | None:
@@ -132,7 +134,7 @@ class ReportJob(Job[ReportShare]):
         """The ends are read after the commits, so they include all that those have written."""
         positions = self._barriers.positions()
         parts = {part for share in shares for hop in self._rounds(share.task) for part in hop}
-        ends = self._links.quick_admin.end_offsets(sorted(parts))
+        ends = self._session_context.quick_admin.end_offsets(sorted(parts))
         for share in shares:
             task = share.task
             wait = share.wait
@@ -154,7 +156,7 @@ class ReportJob(Job[ReportShare]):
                 share.left += task.pipeline.unreported.places()
 
     def _rounds(self, task: Task) -> deque[list[Partition]]:
-        counts = self._links.topics.counts
+        counts = self._session_context.topics.counts
         hops = self._hops(task.id.sub_topology)
         return deque(
             [Partition(topic, number) for topic in hop for number in range(counts[topic])]
@@ -172,7 +174,7 @@ class ReportJob(Job[ReportShare]):
             return not end
         if position.due or not all(map(position.has_filled, self._written[part.topic])):
             return False
-        request = self._links.guard.drain_request
+        request = self._session_context.guard.drain_request
         has_stopped = request and position.stopped == request  # This version reads no further.
         offset = position.settled_offset(part.topic, offset)
         return offset >= end or bool(has_stopped and part.topic not in self._repartitions)

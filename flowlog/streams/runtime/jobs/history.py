@@ -86,14 +86,14 @@ class HistoryJob(Job[HistoryHold]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        self._events = ConnectorLog(tools.links.quick_admin, tools.links.app)
-        topology = tools.links.topics.topology
+        self._events = ConnectorLog(tools.session_context.quick_admin, tools.session_context.app)
+        topology = tools.session_context.topics.topology
         self._histories_of = cache(
             lambda number: history_inputs(topology, topology.sub_topologies[number])
         )
 
     def join(self, task: Task, last: TaskPosition) -> HistoryHold:
-        return HistoryHold(task, self._links.topics.topology, last)
+        return HistoryHold(task, self._session_context.topics.topology, last)
 
     def poll(self, shares: Sequence[HistoryHold]) -> Sequence[HistoryHold]:
         held = [share for share in shares if share.holds_handover]
@@ -109,15 +109,20 @@ class HistoryJob(Job[HistoryHold]):
 
     def step(self, share: HistoryHold, is_over: IsOver) -> bool:
         for name in share.processed():
-            log.info("%s: task %s has had the history of %s", self._links.app, share.task.id, name)
+            log.info(
+                "%s: task %s has had the history of %s",
+                self._session_context.app,
+                share.task.id,
+                name,
+            )
             share.end(name)
         return True
 
     def _find_ends(self, share: HistoryHold) -> None:
-        links = self._links
+        session_context = self._session_context
         partition = share.task.partition
         for name, topics in share.inputs.items():
-            ended = self._events.find(HistoryEnded, name, links.topics.ids.get(name, ""))
+            ended = self._events.find(HistoryEnded, name, session_context.topics.ids.get(name, ""))
             if share.passed[name] or not ended or share.ends.setdefault(name) is not None:
                 continue
             if all(
@@ -129,7 +134,8 @@ class HistoryJob(Job[HistoryHold]):
             ):
                 parts = [Partition(topic, partition) for topic in topics]
                 ends = {
-                    part.topic: end for part, end in links.quick_admin.end_offsets(parts).items()
+                    part.topic: end
+                    for part, end in session_context.quick_admin.end_offsets(parts).items()
                 }
                 if name in ends:
                     ends[name] = min(ends[name], ended[0].ends.get(partition, 0))
@@ -140,8 +146,8 @@ class HistoryJob(Job[HistoryHold]):
 
         A writer keeps its windows open until each of its histories has passed.
         """
-        topology = self._links.topics.topology
-        counts = self._links.topics.counts
+        topology = self._session_context.topics.topology
+        counts = self._session_context.topics.counts
         done = {
             part
             for part, position in positions.items()

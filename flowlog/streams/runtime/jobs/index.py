@@ -32,7 +32,7 @@ class IndexJob(Job[IndexShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        self._now_s = tools.links.clock.monotonic_s
+        self._now_s = tools.session_context.clock.monotonic_s
 
     def join(self, task: Task, last: TaskPosition) -> IndexShare:
         return IndexShare(task)

@@ -24,9 +24,9 @@ from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.ports import Transport
-from flowlog.streams.runtime.links import Links
+from flowlog.streams.runtime.session_context import SessionContext
 from flowlog.streams.runtime.step_runner import StepRunner
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import OpenStore
@@ -99,8 +99,8 @@ class JobTools:
     """The dependencies that a session gives its jobs, such as Kafka clients and a way to open stores."""
 
     transport: Transport
-    links: Links
-    around: Surroundings
+    session_context: SessionContext
+    task_context: TaskContext
     steps: StepRunner
     open_store: OpenStore
     barriers: Barriers
@@ -121,7 +121,7 @@ class Job[S: Share](ABC):
 
     def __init__(self, tools: JobTools) -> None:
         self._tools = tools
-        self._links = tools.links
+        self._session_context = tools.session_context
         self._steps = tools.steps
         self._barriers = tools.barriers
 
@@ -164,7 +164,9 @@ class Job[S: Share](ABC):
         except ClientError as error:
             if not is_transient(error):
                 raise
-            log.warning("%s: %s waits: %s", self._links.app, self.name, error, extra=RARELY)
+            log.warning(
+                "%s: %s waits: %s", self._session_context.app, self.name, error, extra=RARELY
+            )
 
 
 def follow(requests: ControlLog[Any]) -> None:

@@ -132,21 +132,21 @@ class LayoutJob(Job[LayoutShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        has_use = any(node.knows_new_layout for _, node in tools.around.topology.stores())
-        self._is_wanted = has_use and not tools.links.formats.keeps_old_formats
-        self._is_allowed = self._is_wanted and tools.links.formats.allows(LAYOUT_FORMAT)
-        topology = tools.around.topology
+        has_use = any(node.knows_new_layout for _, node in tools.task_context.topology.stores())
+        self._is_wanted = has_use and not tools.session_context.formats.keeps_old_formats
+        self._is_allowed = self._is_wanted and tools.session_context.formats.allows(LAYOUT_FORMAT)
+        topology = tools.task_context.topology
         self._wants_blocks = any(
             _has_use_for_blocks(topology, sub_topology) for sub_topology in topology.sub_topologies
         )
         if self._wants_blocks:  # An app without commits begins at once.
-            tools.links.formats.allows(BLOCK_FORMAT)
+            tools.session_context.formats.allows(BLOCK_FORMAT)
         self._awaits_views_format = any(part.channels for part in topology.sub_topologies)
         self._ask_for_views_format()
 
     def _ask_for_views_format(self) -> None:
         if self._awaits_views_format:
-            self._awaits_views_format = not self._links.formats.allows(VIEWS_FORMAT)
+            self._awaits_views_format = not self._session_context.formats.allows(VIEWS_FORMAT)
 
     def join(self, task: Task, last: TaskPosition) -> LayoutShare:
         self._is_allowed |= self._is_wanted and last.layouts is LayoutUse.STORED
@@ -158,7 +158,7 @@ class LayoutJob(Job[LayoutShare]):
         if shares:
             self._ask_for_views_format()
         if self._is_wanted and shares:
-            self._is_allowed |= self._links.formats.allows(LAYOUT_FORMAT)
+            self._is_allowed |= self._session_context.formats.allows(LAYOUT_FORMAT)
         if self._is_allowed:
             for share in shares:
                 if not share.is_allowed:
@@ -168,7 +168,7 @@ class LayoutJob(Job[LayoutShare]):
             for share in shares
             if self._wants_blocks and not share.task.pipeline.may_use_blocks
         ]
-        if waiting and self._links.formats.allows(BLOCK_FORMAT):
+        if waiting and self._session_context.formats.allows(BLOCK_FORMAT):
             for share in waiting:
                 share.allow_blocks()
         return [

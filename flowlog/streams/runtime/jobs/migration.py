@@ -196,10 +196,12 @@ class MigrationJob(Job[RowWalks]):
 
         The sinks and standbys of a worker with the old code would misread migrated rows.
         """
-        links = self._links
-        if has_other_code(links.topics.topology, positions):
+        session_context = self._session_context
+        if has_other_code(session_context.topics.topology, positions):
             log.info(
-                "%s: a migration waits until all tasks run the new code", links.app, extra=RARELY
+                "%s: a migration waits until all tasks run the new code",
+                session_context.app,
+                extra=RARELY,
             )
             return False
         return True

@@ -211,14 +211,16 @@ class OpenCallsJob(Job[CallsShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        links = tools.links
-        self.part = Partition(calls_topic(links.app), 0)
+        session_context = tools.session_context
+        self.part = Partition(calls_topic(session_context.app), 0)
         self.end_offset = 0
         """An offset that the topic is known to have reached."""
         self.is_written = True
         """Whether the topic may have grown since then."""
-        self._is_usable = self.part.topic in links.topics.ids and tools.around.has_transactions
-        steps = (step for step in all_steps(tools.around.topology) if step.concurrency)
+        self._is_usable = (
+            self.part.topic in session_context.topics.ids and tools.task_context.has_transactions
+        )
+        steps = (step for step in all_steps(tools.task_context.topology) if step.concurrency)
         self._wants_to_share = any(map(may_share_messages, steps))
         self._has_format = self.may_share_messages = False
         if self._is_usable:
@@ -230,11 +232,11 @@ class OpenCallsJob(Job[CallsShare]):
 
     @property
     def may_store(self) -> bool:
-        role = self._links.guard.role
+        role = self._session_context.guard.role
         return self._has_format and role.is_live and not role.drain_request
 
     def _ask_for_formats(self) -> None:
-        allows = self._links.formats.allows
+        allows = self._session_context.formats.allows
         self._has_format = allows(CALLS_FORMAT)
         self.may_share_messages = self._wants_to_share and allows(SHARED_MESSAGES_FORMAT)
 
@@ -292,7 +294,7 @@ class OpenCallsJob(Job[CallsShare]):
             reader.close()
 
     def _open_reader(self, shares: Sequence[CallsShare]) -> BoundedReader:
-        admin = self._links.admin
+        admin = self._session_context.admin
         ranges = {}
         if admin.describe_topics([self.part.topic]):
             held = admin.offset_ranges([self.part])[self.part]
@@ -301,8 +303,8 @@ class OpenCallsJob(Job[CallsShare]):
         return BoundedReader(admin, ranges, patience_s=inf)
 
     def _follow_end(self) -> None:
-        admin = self._links.quick_admin
-        now_s = self._links.clock.monotonic_s()
+        admin = self._session_context.quick_admin
+        now_s = self._session_context.clock.monotonic_s()
         if self._asked is not None and self._asked.done():
             if self._asked.exception() is None:
                 self.end_offset = self._asked.result()[self.part]

@@ -83,14 +83,16 @@ class OutboxJob(Job[OutboxShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        links = tools.links
-        topology = tools.around.topology
+        session_context = tools.session_context
+        topology = tools.task_context.topology
         self._commands = {topics.commands for topics in topology.aggregate_topics()}
-        self.has_format = bool(self._commands) and links.formats.allows(OUTBOX_FORMAT)
-        self._allowed = allowed_outboxes(links.admin, topology)
-        warn_of_forbidden_outboxes(links.admin, topology, self._allowed)
-        self._earliest_s = links.clock.monotonic_s()
-        if self._allowed and self._are_all_ready(links.admin.positions(links.app)):
+        self.has_format = bool(self._commands) and session_context.formats.allows(OUTBOX_FORMAT)
+        self._allowed = allowed_outboxes(session_context.admin, topology)
+        warn_of_forbidden_outboxes(session_context.admin, topology, self._allowed)
+        self._earliest_s = session_context.clock.monotonic_s()
+        if self._allowed and self._are_all_ready(
+            session_context.admin.positions(session_context.app)
+        ):
             self._earliest_s += RETRY_S
 
     @property
@@ -98,9 +100,9 @@ class OutboxJob(Job[OutboxShare]):
         """Whether this worker is ready to leave its group, so that async steps can move."""
         if not (self._allowed and self.has_format):
             return False
-        guard = self._links.guard
+        guard = self._session_context.guard
         is_rebuilt = guard.versions.next or not guard.role.is_live
-        return not is_rebuilt and self._links.clock.monotonic_s() >= self._earliest_s
+        return not is_rebuilt and self._session_context.clock.monotonic_s() >= self._earliest_s
 
     def join(self, task: Task, last: TaskPosition) -> OutboxShare:
         return OutboxShare(task, self, last)
@@ -108,13 +110,13 @@ class OutboxJob(Job[OutboxShare]):
     def poll(self, shares: Sequence[OutboxShare]) -> Sequence[OutboxShare]:
         if not self._commands:
             return ()
-        self.has_format = self._links.formats.allows(OUTBOX_FORMAT)
+        self.has_format = self._session_context.formats.allows(OUTBOX_FORMAT)
         for share in shares:
             if share.commands_topic and share.is_outdated:
                 share.task.progress.needs_commit = True
         if self.awaits_outboxes and self._barriers.may_ask():
             with self._asking_cluster():
-                self._links.topics.has_new_outboxes = self._are_all_ready(
+                self._session_context.topics.has_new_outboxes = self._are_all_ready(
                     self._barriers.positions()
                 )
         return ()

@@ -22,7 +22,7 @@ from flowlog.streams.control.logs.app_logs import LetterLog
 from flowlog.streams.control.logs.control_log import LOOK_S
 from flowlog.streams.ports import Work
 from flowlog.streams.runtime.steps.lifecycle import RUNNING
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.dead_letters import Letter
@@ -44,9 +44,9 @@ class ReplayShare(Share):
     It never pauses the task, and commits each outcome as a record of the replay log.
     """
 
-    def __init__(self, task: Task, around: Surroundings, ticket: int) -> None:
+    def __init__(self, task: Task, task_context: TaskContext, ticket: int) -> None:
         super().__init__(task)
-        self._around = around
+        self._task_context = task_context
         self.ticket = ticket
         """The log must have been read to its end after this number was drawn."""
         self.due: list[tuple[str, int, Letter]] = []
@@ -57,10 +57,10 @@ class ReplayShare(Share):
     @cached_property
     def replayer(self) -> Replayer:
         task = self.task
-        around = self._around
+        task_context = self._task_context
         return Replayer(
-            around.topology,
-            around.partition_counts,
+            task_context.topology,
+            task_context.partition_counts,
             task.pipeline,
             task.shares.of(Backfills),
         )
@@ -76,15 +76,15 @@ class ReplayJob(Job[ReplayShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        links = tools.links
+        session_context = tools.session_context
         transport = tools.transport
         self._lock = threading.Lock()
-        self._log = LetterLog(links.quick_admin, links.app)
+        self._log = LetterLog(session_context.quick_admin, session_context.app)
         self._drawn_ticket = self._served_ticket = 0
         self._goal: tuple[int, int] | None = None
         """A ticket, and the end offset that serves it."""
         self._is_closed = False
-        has_letters = bool(links.topics.topology.dead_letter_topics)
+        has_letters = bool(session_context.topics.topology.dead_letter_topics)
         self._work = transport.start("flowlog-replays", self._follow()) if has_letters else None
 
     def close(self) -> None:
@@ -97,10 +97,10 @@ class ReplayJob(Job[ReplayShare]):
 
     def join(self, task: Task, last: TaskPosition) -> ReplayShare:
         self._drawn_ticket += 1
-        return ReplayShare(task, self._tools.around, self._drawn_ticket)
+        return ReplayShare(task, self._tools.task_context, self._drawn_ticket)
 
     def poll(self, shares: Sequence[ReplayShare]) -> Sequence[ReplayShare]:
-        role = self._links.guard.role
+        role = self._session_context.guard.role
         if not self._log.replays.waiting or not role.is_live or role.drain_request:
             return ()
         by_part = {}
@@ -113,16 +113,16 @@ class ReplayJob(Job[ReplayShare]):
             # A commit without offsets would not fence a worker that has lost the task.
             if share.ticket <= served and task.next_offsets:
                 by_part.update({(topic, task.partition): share for topic in task.topics})
-        deferred = {deferral.record for deferral in self._links.guard.versions.deferred}
+        deferred = {deferral.record for deferral in self._session_context.guard.versions.deferred}
         sinks = {
             connector.name
-            for connector in self._links.topics.topology.connectors
+            for connector in self._session_context.topics.topology.connectors
             if connector.kind == "sink"
         }
         for name, (request, asked) in waiting:
             if asked.step in sinks and asked.sink_record:
                 continue  # See `SinkReplays`.
-            letter = self._log.replays.as_seen_by(self._links.app, asked)
+            letter = self._log.replays.as_seen_by(self._session_context.app, asked)
             if deferred and record_of(letter) in deferred:
                 continue  # The next version has left the record out, and replays it after the switch.
             owner = by_part.get(self._place(letter))
@@ -157,7 +157,7 @@ class ReplayJob(Job[ReplayShare]):
 
         The app's first task refuses the letters that belong to none.
         """
-        topics = self._links.topics
+        topics = self._session_context.topics
         place = place_of(letter, topics.topology, topics.counts)
         sources = topics.topology.source_topics()
         for part in topics.topology.sub_topologies if place else ():
@@ -194,7 +194,7 @@ class ReplayJob(Job[ReplayShare]):
             and not self._goal
             and (ticket := self._drawn_ticket) > self._served_ticket
         ):
-            self._goal = ticket, self._links.quick_admin.end_offsets([part])[part]
+            self._goal = ticket, self._session_context.quick_admin.end_offsets([part])[part]
         if self._goal is not None and self._log.next_offset >= self._goal[1]:
             self._served_ticket = self._goal[0]
             self._goal = None

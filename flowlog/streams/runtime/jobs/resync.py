@@ -78,8 +78,8 @@ class ResyncJob(Job[ResyncShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        self._requests = ResyncLog(tools.links.quick_admin, tools.links.app)
-        tables = tools.links.topics.topology.tables()
+        self._requests = ResyncLog(tools.session_context.quick_admin, tools.session_context.app)
+        tables = tools.session_context.topics.topology.tables()
         self._has_outputs = any(output_topics(node) for _, node in tables)
         self._open: dict[ResyncShare, TaskResync] = {}
 
@@ -91,7 +91,7 @@ class ResyncJob(Job[ResyncShare]):
             follow(self._requests)
         if not (self._requests.entries or self._open):
             return ()
-        role = self._links.guard.role
+        role = self._session_context.guard.role
         for share in shares:
             share.find_request(
                 self._requests.entries if role.is_live and not role.drain_request else ()
@@ -139,21 +139,21 @@ class ResyncJob(Job[ResyncShare]):
             self._open.popitem()[1].close()
 
     def _have_all_deleted(self, request: Resync, positions: Positions) -> bool:
-        admin = self._links.quick_admin
-        app = self._links.app
+        admin = self._session_context.quick_admin
+        app = self._session_context.app
         return not unfinished_partitions(admin, app, request, ResyncStep.WRITING, positions)
 
     def _begin(self, share: ResyncShare) -> TaskResync:
         task = share.task
         request = share.request
-        admin = self._links.admin
+        admin = self._session_context.admin
         assert request is not None, "the share has work left"
         reader = None
         scratch = None
         parts = admin.partitions([request.earlier.changelog]) if request.earlier else []
         with ExitStack() as stack:
             if parts:
-                count = task.sub_topology.task_count(self._links.topics.counts)
+                count = task.sub_topology.task_count(self._session_context.topics.counts)
                 own = [part for part in parts if part.number % count == task.partition]
                 ranges = admin.offset_ranges(own) if own else {}
                 reader = stack.enter_context(closing(BoundedReader(admin, ranges, patience_s=inf)))

@@ -34,7 +34,7 @@ class Scheduler:
     def __init__(self, table: JobTable, tools: JobTools) -> None:
         self.is_busy = False
         """Whether a job has worked in this pass, and so may have more to do at once."""
-        self._clock = tools.links.clock
+        self._clock = tools.session_context.clock
         self._barriers = tools.barriers
         with ExitStack() as stack:
             self._jobs = [stack.enter_context(closing(kind(tools))) for kind in table]

@@ -47,12 +47,16 @@ class TransactionJob(Job[Share]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        around = tools.around
-        self._topology = around.topology
+        task_context = tools.task_context
+        self._topology = task_context.topology
         self._is_needed = bool(
-            self._topology.transactions.views and around.has_transactions and tools.has_connectors
+            self._topology.transactions.views
+            and task_context.has_transactions
+            and tools.has_connectors
         )
-        self._has_format = self._is_needed and self._links.formats.allows(TRANSACTIONS_FORMAT)
+        self._has_format = self._is_needed and self._session_context.formats.allows(
+            TRANSACTIONS_FORMAT
+        )
         self._sources: dict[str, SourceProgress] = {}
         self._other_version: TransactionWaits | None = None
         """What the other version of a rebuild has last committed; None until that is read."""
@@ -74,7 +78,7 @@ class TransactionJob(Job[Share]):
     def poll(self, shares: Sequence[Share]) -> Sequence[Share]:
         if not self._is_needed:
             return ()
-        if not self._has_format and self._links.formats.allows(TRANSACTIONS_FORMAT):
+        if not self._has_format and self._session_context.formats.allows(TRANSACTIONS_FORMAT):
             self._has_format = True
             for share in shares:
                 if isinstance(share, SourceShare | WaitingShare):
@@ -84,15 +88,15 @@ class TransactionJob(Job[Share]):
             self.close()
             return ()
         [share] = own
-        request = self._links.guard.role.drain_request
+        request = self._session_context.guard.role.drain_request
         share.hold_handover(request not in (0, share.drained_request))
-        share.is_rebuilt = bool(self._links.guard.versions.next)
+        share.is_rebuilt = bool(self._session_context.guard.versions.next)
         with self._asking_cluster():
             self._read_positions(share)
             self._read_other_version(share)
             if not request:
                 self._sample(share)
-        if self._links.guard.role.is_live:  # Otherwise it waits for the live version.
+        if self._session_context.guard.role.is_live:  # Otherwise it waits for the live version.
             self._warn_of_waits(share)
         share.maybe_ask_for_commit()
         has_resumed = share.drained_request and not request
@@ -105,10 +109,10 @@ class TransactionJob(Job[Share]):
 
     def step(self, share: Share, is_over: IsOver) -> bool:
         assert isinstance(share, WaitingShare), "no other share has work"
-        request = self._links.guard.role.drain_request
+        request = self._session_context.guard.role.drain_request
         if not request:
             share.drained_request = 0
-            share.advance(self._links.clock.monotonic_s())
+            share.advance(self._session_context.clock.monotonic_s())
         elif share.drained_request != request:
             self._drain(share, request)
         with self._steps.calling(share.task):
@@ -128,7 +132,9 @@ class TransactionJob(Job[Share]):
             if source.name in self._sources:
                 follow(self._sources[source.name])
             else:
-                self._sources[source.name] = SourceProgress(self._links.quick_admin, source).read()
+                self._sources[source.name] = SourceProgress(
+                    self._session_context.quick_admin, source
+                ).read()
         share.frontiers.logs = {
             topic: source.progress for topic, source in self._sources.items() if source.progress
         }
@@ -136,10 +142,10 @@ class TransactionJob(Job[Share]):
     def _sample(self, share: WaitingShare) -> None:
         """Ask for the ends of the topics whose sources have come further."""
         frontiers = share.frontiers
-        now_s = self._links.clock.monotonic_s()
+        now_s = self._session_context.clock.monotonic_s()
         assert frontiers is not None
         followed: Collection[str] = ()
-        if not self._links.guard.role.is_live:
+        if not self._session_context.guard.role.is_live:
             followed = self._other_version.topics if self._other_version else self._sources
         positions = {
             topic: position
@@ -153,24 +159,26 @@ class TransactionJob(Job[Share]):
         if positions and now_s >= self._next_sample_s:
             self._next_sample_s = now_s + SAMPLE_S
             parts = [part for topic in positions for part in self._partitions(topic)]
-            ends = self._links.quick_admin.end_offsets(parts)
+            ends = self._session_context.quick_admin.end_offsets(parts)
             for topic, position in positions.items():
                 frontiers.add_sample(topic, position, [ends[x] for x in self._partitions(topic)])
 
     def _partitions(self, topic: str) -> list[Partition]:
-        return [Partition(topic, number) for number in range(self._links.topics.counts[topic])]
+        return [
+            Partition(topic, number) for number in range(self._session_context.topics.counts[topic])
+        ]
 
     def _warn_of_waits(self, share: WaitingShare) -> None:
-        now_s = self._links.clock.monotonic_s()
+        now_s = self._session_context.clock.monotonic_s()
         share.note_waits(now_s)
         if share.wait and now_s >= self._next_warning_s:
             self._next_warning_s = now_s + WARN_S
-            log.warning("%s: the views' task waits for %s", self._links.app, share.wait)
+            log.warning("%s: the views' task waits for %s", self._session_context.app, share.wait)
 
     # Rebuilds
 
     def _read_other_version(self, share: WaitingShare) -> None:
-        guard = self._links.guard
+        guard = self._session_context.guard
         frontiers = share.frontiers
         assert frontiers is not None
         role = guard.role
@@ -179,9 +187,9 @@ class TransactionJob(Job[Share]):
             return
         if not self._barriers.may_ask():
             return
-        name = name_and_version(self._links.app)[0]
+        name = name_and_version(self._session_context.app)[0]
         other = application_id(name, versions.next if role.is_live else versions.live)
-        commits = self._links.quick_admin.positions(other)
+        commits = self._session_context.quick_admin.positions(other)
         self._other_version = commits.get((gather_topic(other), 0), TaskPosition()).transactions
         self._compared_request = role.drain_request
         if not role.is_live:
@@ -200,13 +208,13 @@ class TransactionJob(Job[Share]):
 
     def _drain(self, share: WaitingShare, request: int) -> None:
         """Bring the views to where both versions have them at the switch."""
-        guard = self._links.guard
+        guard = self._session_context.guard
         frontiers = share.frontiers
         assert frontiers is not None
         if self._compared_request != request or self._other_version is None:
             return
         if not guard.role.is_live:
-            share.advance(self._links.clock.monotonic_s())
+            share.advance(self._session_context.clock.monotonic_s())
             if not frontiers.have_reached(self._other_version.frontiers):
                 return
         if share.has_due_rows or not share.task.is_at_commit:

@@ -47,7 +47,9 @@ class UnknownLoadsJob(Job[UnknownLoadsShare]):
         inbox = share.inbox
         assert inbox is not None, "it was polled"
         with self._asking_cluster():
-            topics = self._links.admin.describe_topics({name for name, _ in inbox.unknown_loads})
+            topics = self._session_context.admin.describe_topics(
+                {name for name, _ in inbox.unknown_loads}
+            )
             for name, topic_id in list(inbox.unknown_loads):
                 if name not in topics or ids_differ(topic_id, topics[name].topic_id):
                     inbox.discard_unknown((name, topic_id))

@@ -250,7 +250,7 @@ class LockstepWorker:
         """Do what can be done without a pause. Unlike `run`, it waits for no input that is held back."""
         while (session := self.session) is not None:
             change_count = self.cluster.change_count
-            session.links.guard.poll()
+            session.context.guard.poll()
             if session.is_outdated:
                 self.start()
                 continue
@@ -359,7 +359,7 @@ class LockstepWorker:
         """
         tasks = session.tasks
         with self._input_paused(session):
-            session.links.input.poll(0)
+            session.context.input.poll(0)
             while tasks.restoring_jobs():
                 self._transport.machine.run_background()
                 session.membership.start_restored()
@@ -368,17 +368,17 @@ class LockstepWorker:
 
     @contextmanager
     def _input_paused(self, session: Session) -> Iterator[None]:
-        counts = session.links.topics.counts
+        counts = session.context.topics.counts
         parts = [
             (name, number)
             for name in self.topology.source_topics()
             for number in range(counts[name])
         ]
-        session.links.input.pause(parts)
+        session.context.input.pause(parts)
         try:
             yield
         finally:
-            session.links.input.resume(parts)
+            session.context.input.resume(parts)
 
     def _has_unread_input(self, session: Session) -> bool:
         topics = self.cluster.topics

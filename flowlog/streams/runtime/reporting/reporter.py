@@ -86,13 +86,13 @@ class Reporter:
         for task_counts in counts.values():
             topics.update(task_counts.topics)
         name = name_and_version(session.topology.app)[0]
-        links = session.links
-        inactive = inactive_versions(name, links.guard.versions, links.clock.now_ms())
+        context = session.context
+        inactive = inactive_versions(name, context.guard.versions, context.clock.now_ms())
         return WorkerReport(
             app=session.topology.app,
             run_id=self._run_id,
             flowlog_version=__version__,
-            member_id=session.links.input.member_id(),
+            member_id=session.context.input.member_id(),
             pid=os.getpid(),
             uptime_s=time.monotonic() - self._started_s,
             unready_reason=reason or "",
@@ -187,7 +187,7 @@ def _tasks(session: Session, counts: Mapping[TaskId, TaskCounts]) -> tuple[TaskR
     reports = {
         job.task_id: _restoring(session.topology, job) for job in session.tasks.restoring_jobs()
     }
-    now_s = session.links.clock.monotonic_s()
+    now_s = session.context.clock.monotonic_s()
     for task in list(session.tasks.running.values()):
         reports[task.id] = _running(task, counts.get(task.id, TaskCounts()), now_s)
     return tuple(reports[task_id] for task_id in sorted(reports))

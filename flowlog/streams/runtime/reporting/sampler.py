@@ -41,7 +41,7 @@ def _methods(*classes: type) -> frozenset[CodeType]:
 
 _STAGES: Final = _methods(OperatorStage, AsyncStage)
 _LOOK_AHEAD: Final = _methods(LookAhead)
-_POLLS: Final = GroupReader.poll, GroupReader.gather, DirectInput.poll, DirectInput.gather
+_POLLS: Final = GroupReader.poll, GroupReader.linger, DirectInput.poll, DirectInput.linger
 _OUTSIDE_STEPS: Final = {
     **dict.fromkeys((poll.__code__ for poll in _POLLS), "polling"),
     **dict.fromkeys(_methods(Committer), "committing"),

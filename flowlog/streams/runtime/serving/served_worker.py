@@ -68,7 +68,7 @@ class ServedWorker:
 
     @property
     def admin(self) -> Admin:
-        return self._session.links.admin
+        return self._session.context.admin
 
     @property
     def state(self) -> TaskSet:
@@ -97,7 +97,7 @@ class ServedWorker:
         lags = {
             lag.partition: lag for lag in group_lag(cluster, app, now_ms=now_ms, read_timeout_s=1.0)
         }
-        positions = self._session.links.quick_admin.positions(app)
+        positions = self._session.context.quick_admin.positions(app)
         settled = {
             part: position.settled_offset(part.topic, lag.committed_offset or 0)
             for part, lag in lags.items()
@@ -111,7 +111,7 @@ class ServedWorker:
 
     def member_id(self) -> str:
         """This worker's id in the app's group."""
-        return self._session.links.input.member_id()
+        return self._session.context.input.member_id()
 
     def standby_count(self) -> int:
         """The number of standbys that this worker keeps."""
@@ -122,7 +122,7 @@ class ServedWorker:
         return self._session.standbys.lag()
 
     def partition_count(self, sub_topology: SubTopology) -> int:
-        return sub_topology.task_count(self._session.links.topics.counts)
+        return sub_topology.task_count(self._session.context.topics.counts)
 
     def known_owner_of(self, task_id: TaskId) -> str | None:
         return self.owners.get(task_id)
@@ -133,10 +133,10 @@ class ServedWorker:
 
     def topic_id(self, topic: str) -> str:
         """The id of a topic that the app reads; "" where the cluster has none."""
-        return self._session.links.topics.ids.get(topic, "")
+        return self._session.context.topics.ids.get(topic, "")
 
     def now_ms(self) -> int:
-        return self._session.links.clock.now_ms()
+        return self._session.context.clock.now_ms()
 
     def is_stuck(self) -> bool:
         """Whether the task loop has stalled because a function does not return."""
@@ -144,7 +144,7 @@ class ServedWorker:
 
     def query_refusal_reason(self) -> str | None:
         """Why external queries are refused; None if they are served."""
-        return self._session.links.guard.query_refusal_reason()
+        return self._session.context.guard.query_refusal_reason()
 
     def unready_reason(self) -> str | None:
         """Why the worker is not ready; None if it is."""
@@ -156,4 +156,4 @@ class ServedWorker:
         """A new connection to the worker's cluster."""
         from flowlog.streams.connection.kafka import KafkaConnection
 
-        return KafkaConnection(self._app, self._session.links.admin.settings)
+        return KafkaConnection(self._app, self._session.context.admin.settings)

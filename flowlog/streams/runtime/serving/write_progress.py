@@ -87,9 +87,9 @@ class WriteProgress:
 
     def __init__(self, session: Session, tables: QueryService) -> None:
         self.session = session
-        self._links = session.links
+        self._context = session.context
         self._tables = tables
-        self._admin = session.links.quick_admin
+        self._admin = session.context.quick_admin
         self._ways = Ways(session.topology)
         self._ends = self._shared(self._admin.end_offsets)
         self._commits = self._shared(self._fetch_commits)
@@ -117,7 +117,7 @@ class WriteProgress:
             ClientError: the cluster refuses a request.
         """
         topology = self._ways.topology
-        counts = self._links.topics.counts
+        counts = self._context.topics.counts
         while write.partition >= counts.get(write.topic, 0) and pattern_of(topology, write.topic):
             yield f"the workers to find partition {write.partition} of topic {write.topic}"
         [first], *rounds = self._ways.find(write.topic, table)
@@ -139,13 +139,13 @@ class WriteProgress:
             self._shown[read] = max(write.offset, self._shown.get(read, -1))
 
     def _check_origin(self, write: Write) -> None:
-        topics = self._links.topics
+        topics = self._context.topics
         part = Partition(write.topic, write.partition)
         own_checksum = checksum_of(topics.ids.get(write.topic, ""))
         if own_checksum and write.topic_checksum not in ("", own_checksum):
             raise foreign_write_error(write, f"topic {write.topic} has another id")
         if write.partition >= topics.counts[write.topic]:
-            raise foreign_write_error(write, f"{self._links.app} reads no partition {part}")
+            raise foreign_write_error(write, f"{self._context.app} reads no partition {part}")
 
     def _pass_write(self, hop: Hop, write: Write, table: str) -> Iterator[str]:
         """Wait for the commit of the write itself."""
@@ -169,7 +169,7 @@ class WriteProgress:
         parts = {
             hop.topic: [
                 Partition(hop.topic, number)
-                for number in range(self._links.topics.counts[hop.topic])
+                for number in range(self._context.topics.counts[hop.topic])
                 if partitions is None or number in partitions or hop.goes_on or hop.has_commands
             ]
             for hop in hops
@@ -255,7 +255,7 @@ class WriteProgress:
     def _fetch_commits(self, parts: Collection[Partition]) -> dict[Partition, _Commit]:
         commits = dict.fromkeys(parts, _Commit(0, None))
         wanted = [(part.topic, part.number) for part in parts]
-        for entry in self._admin.commits(self._links.app, wanted):
+        for entry in self._admin.commits(self._context.app, wanted):
             position = decode_position(entry.metadata, entry.offset)
             commits[Partition(entry.topic, entry.partition)] = _Commit(entry.offset, position)
         return commits

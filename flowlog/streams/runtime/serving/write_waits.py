@@ -132,7 +132,7 @@ class WriteWaits:
     def _refusal(self) -> str | None:
         if self._is_closed:
             return "this worker is stopping"
-        return self._session().links.guard.query_refusal_reason()
+        return self._session().context.guard.query_refusal_reason()
 
     def _current_progress(self) -> WriteProgress:
         session = self._session()

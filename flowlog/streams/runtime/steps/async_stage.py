@@ -39,7 +39,7 @@ from flowlog.streams.topology.graph.nodes import MapNode
 
 from .call_log import OpenRecord
 from .call_queue import CallQueue, CallTools
-from .pulse import Pulse
+from .heartbeat import StepHeartbeat
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -75,7 +75,9 @@ class AsyncStage(CallQueue):
     function's arguments. An `Item` wraps those if the call needs more, such as retries or a `ctx`.
     """
 
-    def __init__(self, node: MapNode, tools: CallTools, pulse: Pulse, *, has_stored: bool) -> None:
+    def __init__(
+        self, node: MapNode, tools: CallTools, heartbeat: StepHeartbeat, *, has_stored: bool
+    ) -> None:
         """`has_stored`: earlier code, whose function may have suspended, has left records."""
         function = node.function
         options = node.options
@@ -102,7 +104,7 @@ class AsyncStage(CallQueue):
         """Whether its input is a table's updates, of which a later one may replace an earlier."""
         self._update_calls: dict[bytes | None, Call] = {}
         """If so, by key, the last call that has not ended."""
-        self._pulse = pulse
+        self._heartbeat = heartbeat
         """Lets the worker's watchdog look between two calls on the task thread."""
 
     def process(self, stream_time_ms: int) -> None:
@@ -265,8 +267,8 @@ class AsyncStage(CallQueue):
         key, values, timestamp_ms, message, _, _ = row
         id_number = ids.next_number(message) if ids.is_numbered else 0
         call = self.new_call(key, values, timestamp_ms, message, id_number)
-        if self._pulse.is_due:
-            self._pulse.beat()
+        if self._heartbeat.is_due:
+            self._heartbeat.beat()
         try:
             copy_context().run(self.caller.function(*call.arguments).send, None)
         except StopIteration as stop:

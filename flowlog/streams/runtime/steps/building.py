@@ -28,7 +28,7 @@ from flowlog.streams.topology.graph.walks import follows_changes
 from .late_records import DROPPED, PARTLY_LATE, LateRecords
 from .stages import Late, OperatorStage, delayed_ms
 from .state_calls import StateCallStage
-from .surroundings import Surroundings
+from .task_context import TaskContext
 
 if TYPE_CHECKING:
     from .pipeline import Pipeline
@@ -40,7 +40,7 @@ class OperatorStages:
     def __init__(
         self,
         pipeline: Pipeline,
-        around: Surroundings,
+        task_context: TaskContext,
         follow: Callable[[Node, Sequence[Any]], None],
         drops: Drops,
     ) -> None:
@@ -48,28 +48,28 @@ class OperatorStages:
         self._pipeline = pipeline
         self._follow = follow
         self._drops = drops
-        self._off = around.topology.off
-        self._out_of_order = around.out_of_order
+        self._off = task_context.topology.off
+        self._out_of_order = task_context.out_of_order
         self._delays_ms: dict[Node, int | None] = {
             stage.node: stage.delay_ms for stage in pipeline.sub_topology.stages
         }
         self._built: dict[Node, OperatorStage] = {}
         self._context = partial(
             StepContext,
-            app=around.topology.app,
+            app=task_context.topology.app,
             partition=pipeline.id.partition,
-            cache_entries=around.memory.rows(USUAL_ROW_BYTES),
-            pulse=around.pulse,
-            topic_ids=around.topic_ids,
+            cache_entries=task_context.memory.rows(USUAL_ROW_BYTES),
+            heartbeat=task_context.heartbeat,
+            topic_ids=task_context.topic_ids,
             expects_records=pipeline.owner.expects_records,
             may_split_causes=lambda: not pipeline.numbers_ids,
             partition_of=pipeline.writer.partition_of,
-            has_one_partition=around.topology.has_one_partition(
-                pipeline.sub_topology, around.partition_counts
+            has_one_partition=task_context.topology.has_one_partition(
+                pipeline.sub_topology, task_context.partition_counts
             ),
-            is_repartitioned=bool(around.topology.placement.number),
+            is_repartitioned=bool(task_context.topology.placement.number),
             delays_ms=self._delays_ms,
-            keyring=around.keyring,
+            keyring=task_context.keyring,
             operators=lambda node: self.of(node).operator,
         )
 

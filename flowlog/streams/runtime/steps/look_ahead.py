@@ -35,7 +35,7 @@ from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import Source
 
 from .async_stage import AsyncStage
-from .pulse import Pulse
+from .heartbeat import StepHeartbeat
 
 if TYPE_CHECKING:
     from .traces import TaskTraces
@@ -74,12 +74,16 @@ class LookAhead:
     """
 
     def __init__(
-        self, source: Source, stages: Mapping[Node, AsyncStage], pool: CallPool, pulse: Pulse
+        self,
+        source: Source,
+        stages: Mapping[Node, AsyncStage],
+        pool: CallPool,
+        heartbeat: StepHeartbeat,
     ) -> None:
         """`stages`: those of the task's steps that use the pool."""
         self._source = source
         self._pool = pool
-        self._pulse = pulse
+        self._heartbeat = heartbeat
         self._next: dict[Node, list[Node]] = {}
         """The ways from the source to the async steps."""
         self._stages: dict[Node, AsyncStage] = {}
@@ -128,8 +132,8 @@ class LookAhead:
     def see(self, messages: Sequence[Any]) -> None:
         """Start the calls for the next messages, or for the first of them if that takes long."""
         calls: dict[Node, list[Call]] = {node: [] for node in self._stages}
-        if self._pulse.is_due:
-            self._pulse.beat()
+        if self._heartbeat.is_due:
+            self._heartbeat.beat()
         for stage in self._stages.values():
             if not (self._seen or stage.records):
                 stage.caller.release_all()
@@ -147,8 +151,8 @@ class LookAhead:
                 for node, call in seen.calls.items():
                     if not call.is_done:
                         calls[node].append(call)
-                if self._pulse.is_due:
-                    self._pulse.beat()
+                if self._heartbeat.is_due:
+                    self._heartbeat.beat()
                     return
                 if self._size_bytes >= BYTES_MAX:
                     return

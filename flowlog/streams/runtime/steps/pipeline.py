@@ -60,8 +60,8 @@ from .state_calls import StateCallStage
 from .step_times import StepTimes
 from .step_writer import StepWriter
 from .store_writer import InputsRead, StoreWriter
-from .surroundings import Surroundings
 from .task_calls import TaskCalls
+from .task_context import TaskContext
 from .transaction_input import TransactionInput
 from .views_task import ViewsTask
 
@@ -118,7 +118,7 @@ class Pipeline:
 
     def __init__(
         self,
-        around: Surroundings,
+        task_context: TaskContext,
         sub_topology: SubTopology,
         partition: int,
         *,
@@ -128,21 +128,21 @@ class Pipeline:
         open_calls: Mapping[str, OpenCalls],
     ) -> None:
         """`open_calls`: by step, the waiting records that the `last` commit has stored."""
-        topology = around.topology
-        self._around = around
+        topology = task_context.topology
+        self._task_context = task_context
         self.owner = owner
         self._holds = owner.shares
         self.sub_topology = sub_topology
         self.lifecycle = owner.lifecycle
         self.id = TaskId(sub_topology.number, partition)
         self.stores = stores
-        self.wall_clock = around.wall_clock
+        self.wall_clock = task_context.wall_clock
         self.stream_time_ms = last.stream_time_ms
         """Records advance it. The task may too."""
         self.tally = Tally()
         """What it has counted since the last commit."""
         self.writer = StepWriter(
-            topology, sub_topology, around.partition_counts, self.tally, partition
+            topology, sub_topology, task_context.partition_counts, self.tally, partition
         )
         """Encodes what steps send, and applies `on_error=` to their failures."""
         self.outputs = self.writer.outputs
@@ -151,25 +151,29 @@ class Pipeline:
             self.outputs.parcels = ParcelWriter(
                 channels,
                 f"{sub_topology.topics[0]}-{partition}",
-                around.topic_ids,
-                has_transactions=around.has_transactions,
+                task_context.topic_ids,
+                has_transactions=task_context.has_transactions,
             )
         self.views: ViewsTask | None = None
         """Only in the task of the gathered views, whose input comes in *channels* of one topic."""
         if sub_topology.channels:
-            self.views = ViewsTask(sub_topology, around.wall_clock, self._holds.filling_stores)
-        self.pool = around.pool
-        self.calls = TaskCalls(topology, sub_topology, around.pool, open_calls)
+            self.views = ViewsTask(
+                sub_topology, task_context.wall_clock, self._holds.filling_stores
+            )
+        self.pool = task_context.pool
+        self.calls = TaskCalls(topology, sub_topology, task_context.pool, open_calls)
         """Its async steps. Their waiting records hold back the time of the steps behind them."""
         self.step_times = StepTimes(
             sub_topology,
             stores,
             last,
-            has_one_partition=topology.has_one_partition(sub_topology, around.partition_counts),
+            has_one_partition=topology.has_one_partition(
+                sub_topology, task_context.partition_counts
+            ),
             stage_of=self.stage_of,
         )
         """The times that its steps give records. They hold back the time of the steps behind them too."""
-        self.old_records = OldRecords(around.erased, topology, sub_topology)
+        self.old_records = OldRecords(task_context.erased, topology, sub_topology)
         """The filter for records from before the erasure of their key."""
         self._causes = CauseWriter(sub_topology)
         self.outputs.filters += (
@@ -189,16 +193,21 @@ class Pipeline:
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
         self._missed_rows = MissedRows()
-        self._newer_rows = NewerRows(topology, self.tally, around.joined_newer_rows)
+        self._newer_rows = NewerRows(topology, self.tally, task_context.joined_newer_rows)
         self.store_writer = StoreWriter(
-            around, sub_topology, partition, stores=stores, outputs=self.outputs, views=self.views
+            task_context,
+            sub_topology,
+            partition,
+            stores=stores,
+            outputs=self.outputs,
+            views=self.views,
         )
         self.migrated: dict[str, Flushed] = {}
         """By store, the rows that the next commit replaces."""
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
         """The segment downstream of each stage; bound once all stages exist."""
-        self.list_paths = around.list_paths
-        self._operators = OperatorStages(self, around, self.follow, self._drops)
+        self.list_paths = task_context.list_paths
+        self._operators = OperatorStages(self, task_context, self.follow, self._drops)
         self._stages: dict[Node, TaskStage] = {
             stage.node: self._async_stage(stage.node)
             if isinstance(stage.node, MapNode)
@@ -227,7 +236,7 @@ class Pipeline:
             for stage in self._in_order
             if isinstance(stage, AsyncStage | StateCallStage)
         ]
-        self.calls.bind(queues, around.pulse)
+        self.calls.bind(queues, task_context.heartbeat)
         stages = zip(sub_topology.stages, self._in_order, strict=True)
         self._after_turn = [
             stage for planned, stage in stages if planned.node not in self.calls.held
@@ -269,7 +278,9 @@ class Pipeline:
 
         def deliver(deliveries: Sequence[Delivery]) -> None:
             for channel, messages in deliveries:
-                runs[channel](take_eras(messages) if self._around.erased.requests else messages)
+                runs[channel](
+                    take_eras(messages) if self._task_context.erased.requests else messages
+                )
 
         self._followers[self.sub_topology.stages[0].node] = deliver
 
@@ -285,7 +296,7 @@ class Pipeline:
         for stage in self.operator_stages:
             if isinstance(stage.operator, FrameStep):
                 stage.operator.writers = writers_of(stage.node, self.outputs)
-        if plan := plan_batches(self._around.topology, self.sub_topology):
+        if plan := plan_batches(self._task_context.topology, self.sub_topology):
             topic = plan.source.topic.name
             arguments = self.owner.time_arguments(plan.source.segment, topic)
             way = FrameWay if plan.frame_step else ColumnWay
@@ -434,7 +445,7 @@ class Pipeline:
 
     def is_holding(self, node: Node) -> bool:
         """Whether a step holds results back until time advances."""
-        if node in self._around.topology.off:
+        if node in self._task_context.topology.off:
             return True  # It may, so its readers must not get ahead of those of the live version.
         stages = (self._stages.get(step) for step in (node, node.schedule) if step is not None)
         return any(
@@ -446,7 +457,7 @@ class Pipeline:
     @property
     def counts(self) -> TaskCounts:
         """What the task has committed in this worker."""
-        return self._around.counters.snapshot().get(self.id, TaskCounts())
+        return self._task_context.counters.snapshot().get(self.id, TaskCounts())
 
     def dirty_count(self) -> int:
         """How many keys, and rows of channels, wait for the next commit."""
@@ -456,7 +467,7 @@ class Pipeline:
     def pin_changes(self) -> bool:
         """Count the changes since the last commit in the memory budget, until the next; False if too many."""
         size_bytes = sum(stage.dirty_bytes() for stage in self.operator_stages)
-        return self._around.memory.pin_changes(self, size_bytes)
+        return self._task_context.memory.pin_changes(self, size_bytes)
 
     def expired_count(self) -> int:
         """How many of the keys that wait for the next commit have expired."""
@@ -515,15 +526,15 @@ class Pipeline:
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""
-        self._around.memory.release(self)
+        self._task_context.memory.release(self)
         for stage in self.operator_stages:
             if stage.node.has_store:
                 self._write_store(stage, inputs, commit_number)
             if self.may_run:
-                stage.written(self._reached_ms(stage.node), self._around.memory, self._shrink)
+                stage.written(self._reached_ms(stage.node), self._task_context.memory, self._shrink)
         self.is_expiring = any(stage.needs_commit for stage in self.operator_stages)
         self.old_records.deleting.clear()
-        self._around.counters.commit(self.id, self.tally)
+        self._task_context.counters.commit(self.id, self.tally)
         for ids in self._ids.values():
             ids.committed()
         self._causes.committed()
@@ -549,9 +560,9 @@ class Pipeline:
 
     def release_memory(self) -> None:
         """Give the stages' memory back to the budget, when the task has ended."""
-        self._around.memory.release(self)
+        self._task_context.memory.release(self)
         for stage in self.operator_stages:
-            self._around.memory.release(stage.memory_user)
+            self._task_context.memory.release(stage.memory_user)
 
     # Wiring
 
@@ -583,14 +594,16 @@ class Pipeline:
 
     def _ids_of(self, step: Node) -> RecordIds:
         if step not in self._ids:
-            around = self._around
-            self._ids[step] = RecordIds(around.topology.app, step, is_replaying=not around.is_live)
+            task_context = self._task_context
+            self._ids[step] = RecordIds(
+                task_context.topology.app, step, is_replaying=not task_context.is_live
+            )
         return self._ids[step]
 
     def _async_stage(self, node: MapNode) -> TaskStage:
         tools = self.call_tools(node)
-        pulse = self._around.pulse
-        return AsyncStage(node, tools, pulse, has_stored=self.calls.has_stored(node))
+        heartbeat = self._task_context.heartbeat
+        return AsyncStage(node, tools, heartbeat, has_stored=self.calls.has_stored(node))
 
     def call_tools(self, node: Node) -> CallTools:
         """What a step whose calls go to the pool needs from the task."""
@@ -623,7 +636,7 @@ class Pipeline:
         bound = segment
         arguments = {**bound.constants, **self.owner.time_arguments(bound, topic)}
         arguments["fail"] = self.writer.on_segment_failure(bound, origin)
-        arguments["pulse"] = self._around.pulse
+        arguments["heartbeat"] = self._task_context.heartbeat
         arguments["dropped"] = self._drops.without_value
         arguments["missed_row"] = self._missed_rows.note
         arguments["newer_row"] = self._newer_rows.note
@@ -634,7 +647,7 @@ class Pipeline:
             arguments[parameter] = self._stages[node].inputs[side].append
         for parameter, table in bound.lookups.items():
             if isinstance(table, GlobalTableNode):
-                arguments[parameter] = self._around.global_rows.reader_of(table)
+                arguments[parameter] = self._task_context.global_rows.reader_of(table)
             else:
                 arguments[parameter] = table.lookup(self._operators.context_of(table))
         for parameter, step in bound.retimers.items():

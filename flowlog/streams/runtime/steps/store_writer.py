@@ -20,7 +20,7 @@ from flowlog.streams.stored.changelog import INPUTS_KEY, MIXED_HEADER, encode_in
 from flowlog.streams.stored.commit_link import link_header
 from flowlog.streams.topology.topology import SubTopology
 
-from .surroundings import Surroundings
+from .task_context import TaskContext
 from .views_task import ViewsTask
 
 InputsRead = dict[str, tuple[str, int]]
@@ -34,7 +34,7 @@ class StoreWriter:
 
     def __init__(
         self,
-        around: Surroundings,
+        task_context: TaskContext,
         sub_topology: SubTopology,
         partition: int,
         *,
@@ -42,7 +42,7 @@ class StoreWriter:
         outputs: Outputs,
         views: ViewsTask | None,
     ) -> None:
-        self._around = around
+        self._task_context = task_context
         self._sub_topology = sub_topology
         self._partition = partition
         self._stores = stores
@@ -58,7 +58,7 @@ class StoreWriter:
         self._logged_expiries: dict[str, int | None] = {}
         """By store, the `expiry_ms` of that commit."""
         for name in stores:
-            if rewrite := around.rewrites.get((name, partition)):
+            if rewrite := task_context.rewrites.get((name, partition)):
                 rewrite.cancel()  # Its last rows may have been rolled back.
 
     def add(
@@ -86,8 +86,10 @@ class StoreWriter:
             return
         self._written_changelogs.add(name)
         topic = self._changelog_of(name)
-        rewrite = self._around.rewrites.get((name, self._partition))
-        repeated = rewrite.step(flushed.changelog, self._around.wall_clock()) if rewrite else []
+        rewrite = self._task_context.rewrites.get((name, self._partition))
+        repeated = (
+            rewrite.step(flushed.changelog, self._task_context.wall_clock()) if rewrite else []
+        )
         headers: list[tuple[str, bytes | None]] = list(rewrite.headers or ()) if rewrite else []
         headers.append(link_header(commit_number, self._logged_numbers.get(name, 0)))
         if is_mixed:
@@ -145,13 +147,13 @@ class StoreWriter:
             self._stores[store].position(),
             changelog_offset=end_offset,
             logged_offset=max(0, end_offset - COMMIT_END_OFFSETS),
-            current_ms=self._around.wall_clock(),
+            current_ms=self._task_context.wall_clock(),
         )
         self._stores[store].write((), position)
 
     def _changelog_of(self, store: str) -> str:
         node = next(node for node in self._sub_topology.stores if node.name == store)
-        return self._around.topology.changelog_of(node)
+        return self._task_context.topology.changelog_of(node)
 
     def _expiry_ms(self, store: str, flushed: Flushed, time_ms: int) -> int | None:
         """The `StorePosition.expiry_ms` after these changes.

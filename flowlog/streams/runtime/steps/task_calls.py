@@ -34,8 +34,8 @@ from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .async_stage import AsyncStage, may_suspend
 from .call_queue import CallQueue, QueueRules
+from .heartbeat import StepHeartbeat
 from .look_ahead import LookAhead
-from .pulse import Pulse
 
 if TYPE_CHECKING:
     from flowlog.streams.progress.inputs import Inputs
@@ -79,7 +79,7 @@ class TaskCalls:
                 for later in steps_behind(sub_topology, stage.node):
                     self._calls_before.setdefault(later, []).append(stage.node)
 
-    def bind(self, queues: Sequence[CallQueue], pulse: Pulse) -> None:
+    def bind(self, queues: Sequence[CallQueue], heartbeat: StepHeartbeat) -> None:
         topology = self._topology
         sub_topology = self._sub_topology
         self.stages = [
@@ -98,7 +98,7 @@ class TaskCalls:
                 continue
             if source.topic.name in topology.outboxes:  # Its steps work as in the aggregate's task.
                 continue
-            if look_ahead := LookAhead(source, may_be_ahead, self._pool, pulse):
+            if look_ahead := LookAhead(source, may_be_ahead, self._pool, heartbeat):
                 self.look_aheads[source.topic.name] = look_ahead
         self.held = _held_steps(sub_topology, self.stages)
 

@@ -13,8 +13,8 @@ from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.plan import Plan
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.upstream import Upstream
-from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.progress import plan_input
 from flowlog.streams.topology.passes.input_routers import checks_key_order
@@ -22,7 +22,7 @@ from flowlog.streams.topology.topology import Source, SubTopology, Topology
 
 
 def open_inputs(
-    around: Surroundings,
+    task_context: TaskContext,
     sub_topology: SubTopology,
     plan: Plan,
     upstream: Upstream,
@@ -33,14 +33,14 @@ def open_inputs(
     stream_time_ms: Callable[[], int],
 ) -> Inputs:
     """The buffers for these topics, as of the commit with this position and these offsets."""
-    topology = around.topology
+    topology = task_context.topology
 
     def loads(source: Source) -> bool:
         name = source.topic.name
         is_new = source.node.name not in position.stores and not offsets.get(name)
         return source.node.mirrors_topic and (
             is_new
-            or name in (*position.loading, *around.loaded_first)
+            or name in (*position.loading, *task_context.loaded_first)
             or _is_awaited(topology, sub_topology)
         )
 

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from flowlog.streams.connectors.answer_marks import GOES_ON, NEXT_COMMIT
 from flowlog.streams.operators.gathering.held_rows import HeldRows
 from flowlog.streams.runtime.results.outputs import Outputs
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.steps.views_task import ViewsTask
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 
@@ -31,15 +31,15 @@ class SinkAnswers:
     """
 
     def __init__(
-        self, around: Surroundings, views: ViewsTask, outputs: Outputs, bind_rows: BindRows
+        self, task_context: TaskContext, views: ViewsTask, outputs: Outputs, bind_rows: BindRows
     ) -> None:
         self._views = views
         self._outputs = outputs
         self._bind_rows = bind_rows
         self._sinks = [
             _Sink(sink.topic.name, sink.table, sink.node)
-            for sink in around.topology.answer_sinks()
-            if sink.table and sink.node and around.partition_counts.get(sink.topic.name) == 1
+            for sink in task_context.topology.answer_sinks()
+            if sink.table and sink.node and task_context.partition_counts.get(sink.topic.name) == 1
         ]
 
     def mark(self) -> None:

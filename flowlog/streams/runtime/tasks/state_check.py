@@ -31,7 +31,7 @@ from flowlog.streams.refusals import (
     unfinished_walk,
     unknown_migration,
 )
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.stored.changelog import start_over
@@ -94,17 +94,17 @@ class StateCheck:
 
     def __init__(
         self,
-        around: Surroundings,
+        task_context: TaskContext,
         find_definition: Callable[[str], Definition | None],
         cluster_id: str,
         cluster_option: str,
         definition: Definition,
     ) -> None:
         """See `AppTopics`, and `ClientSettings.option`."""
-        self._topology = around.topology
-        self._topic_ids = around.topic_ids
+        self._topology = task_context.topology
+        self._topic_ids = task_context.topic_ids
         self._cluster_id = cluster_id
-        self._wall_clock = around.wall_clock
+        self._wall_clock = task_context.wall_clock
         self._cluster_option = cluster_option
         self._find_definition = find_definition
         self._definition = definition

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.steps.views_task import ViewsTask
 
 from .shares import Share
@@ -41,10 +41,10 @@ class ViewsShare(Share):
 
     is_polled = True
 
-    def __init__(self, task: Task, views: ViewsTask, around: Surroundings) -> None:
+    def __init__(self, task: Task, views: ViewsTask, task_context: TaskContext) -> None:
         super().__init__(task)
         self._views = views
-        self._sink_answers = SinkAnswers(around, views, task.outputs, task.bind_rows)
+        self._sink_answers = SinkAnswers(task_context, views, task.outputs, task.bind_rows)
 
     @property
     def pauses_input(self) -> bool:
@@ -61,11 +61,11 @@ class ViewsShare(Share):
         self._sink_answers.mark()
 
 
-def step_shares(task: Task, around: Surroundings) -> list[Share]:
+def step_shares(task: Task, task_context: TaskContext) -> list[Share]:
     """The shares that a task's steps need. Most tasks have none."""
     shares: list[Share] = []
     if task.pipeline.views is not None:
-        shares.append(ViewsShare(task, task.pipeline.views, around))
+        shares.append(ViewsShare(task, task.pipeline.views, task_context))
     if task.calls.stages:
         shares.append(AsyncStepsShare(task))
     if task.key_times is not None:

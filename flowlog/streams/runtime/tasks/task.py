@@ -37,7 +37,7 @@ from flowlog.streams.refusals import kept_table_queried
 from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.steps.lifecycle import RUNNING, Lifecycle, TaskState
 from flowlog.streams.runtime.steps.pipeline import Pipeline
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.calls import acts_on_new_events
@@ -67,7 +67,7 @@ class Task:
 
     def __init__(
         self,
-        around: Surroundings,
+        task_context: TaskContext,
         sub_topology: SubTopology,
         partition: int,
         *,
@@ -86,8 +86,8 @@ class Task:
             topics: the source topics assigned to this task.
             tasks: a live view of the worker's running tasks.
         """
-        topology = around.topology
-        wall_clock = around.wall_clock
+        topology = task_context.topology
+        wall_clock = task_context.wall_clock
         self.id = TaskId(sub_topology.number, partition)
         self.app = topology.app
         self.wall_clock = wall_clock
@@ -99,7 +99,7 @@ class Task:
         self.lifecycle = Lifecycle()
         self.shares = Shares(self, join_jobs(self, position))
         self.pipeline = Pipeline(
-            around,
+            task_context,
             sub_topology,
             partition,
             stores=self.stores,
@@ -118,12 +118,14 @@ class Task:
         self.committed_position = position
         self.record_count = 0
         self._topology = topology
-        self._topic_ids = around.topic_ids
-        self._wait_ms = round(around.timing.wait_s * 1000)
-        plan = plan_progress(topology, self.id, topics, around.partition_counts, around.timing)
-        upstream = Upstream(plan, position, around.commits)
+        self._topic_ids = task_context.topic_ids
+        self._wait_ms = round(task_context.timing.wait_s * 1000)
+        plan = plan_progress(
+            topology, self.id, topics, task_context.partition_counts, task_context.timing
+        )
+        upstream = Upstream(plan, position, task_context.commits)
         self.inputs = open_inputs(
-            around,
+            task_context,
             sub_topology,
             plan,
             upstream,
@@ -140,14 +142,14 @@ class Task:
             plan,
             position,
             upstream,
-            around.commits,
+            task_context.commits,
             buffers=self.inputs,
             steps=self.pipeline,
             output=self.outputs,
             next_offsets=self.next_offsets,
         )
-        if around.idle_clock_ms is not None:
-            self.progress.idleness.clock_ms = around.idle_clock_ms
+        if task_context.idle_clock_ms is not None:
+            self.progress.idleness.clock_ms = task_context.idle_clock_ms
         self.times = TimeChecks(self, topology.time_rules, tasks, position.first_times)
         """The checks for event times in a wrong unit, or too far ahead."""
         self.external_topics = [topic for topic in topics if topic not in plan.reads]
@@ -161,8 +163,10 @@ class Task:
         self._acts_on_new_events = bool(plan.reads) and acts_on_new_events(topology, sub_topology)
         self.pipeline.bind()
         per_key = [stage for stage in self.pipeline.operator_stages if stage.node.time.is_per_key]
-        self.key_times = KeyTimesShare(self, per_key, around.timing.arrival_s) if per_key else None
-        self.shares.start(step_shares(self, around))
+        self.key_times = (
+            KeyTimesShare(self, per_key, task_context.timing.arrival_s) if per_key else None
+        )
+        self.shares.start(step_shares(self, task_context))
         self._first_rows = FirstRows(self.pipeline)
         """The rows that its tables must get before any input, such as an overall count of 0."""
         self.wall_timers = WallTimers(

@@ -20,7 +20,7 @@ from flowlog.streams.ports import Committed, TopicPart
 from flowlog.streams.runtime.restoring.follower import StoreToRestore
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer
 from flowlog.streams.runtime.steps.rewrite import Rewrite
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.state.indexing import attach_indexes
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
@@ -70,7 +70,7 @@ class TaskSet:
 
     def __init__(
         self,
-        around: Surroundings,
+        task_context: TaskContext,
         open_store: OpenStore,
         restorer: Restorer,
         check: StateCheck,
@@ -79,7 +79,7 @@ class TaskSet:
         reads_from_start: bool = True,
     ) -> None:
         """`reads_from_start`: whether topics without a committed offset are read from the first."""
-        self._around = around
+        self._task_context = task_context
         self._check = check
         self._join_jobs = join_jobs
         self._reads_from_start = reads_from_start
@@ -91,9 +91,9 @@ class TaskSet:
         )
         """Whether a worker has committed these topics of a task, which had no commit at its start."""
         self.running: dict[TaskId, Task] = {}
-        self.counters = around.counters
-        self._topology = around.topology
-        self._placement_check = PlacementCheck(around.topology, around.partition_counts)
+        self.counters = task_context.counters
+        self._topology = task_context.topology
+        self._placement_check = PlacementCheck(task_context.topology, task_context.partition_counts)
         self._open_store = open_store
         self._restorer = restorer
         self._ids: dict[TopicPart, TaskId] = {}
@@ -204,7 +204,7 @@ class TaskSet:
         counts = (
             len(self._topology.sub_topologies[task_id.sub_topology].stores) for task_id in tasks
         )
-        self._around.memory.store_count = max(1, sum(counts))
+        self._task_context.memory.store_count = max(1, sum(counts))
 
     def suspend(self) -> None:
         """Suspend all tasks; they must have no uncommitted work."""
@@ -289,19 +289,19 @@ class TaskSet:
         return ready
 
     def _begin_rewrites(self, job: RestoreJob) -> None:
-        around = self._around
+        task_context = self._task_context
         partition = job.task_id.partition
-        if around.has_transactions:
+        if task_context.has_transactions:
             for restored in job.stores:
-                around.rewrites.pop((restored.node.name, partition), None)
+                task_context.rewrites.pop((restored.node.name, partition), None)
                 if restored.store.position().changelog_id:
                     start_offset = job.start_offsets.get(restored.changelog, 0)
-                    around.rewrites[restored.node.name, partition] = Rewrite(
+                    task_context.rewrites[restored.node.name, partition] = Rewrite(
                         restored.store,
                         restored.node.layout,
                         partition,
                         start_offset,
-                        around.wall_clock(),
+                        task_context.wall_clock(),
                     )
 
     def _start(self, task_id: TaskId, parts: Sequence[Committed]) -> RestoreJob | None:
@@ -378,7 +378,7 @@ class TaskSet:
             position, loading=(*position.loading, *unread), walks=start.walks
         )
         task = Task(
-            self._around,
+            self._task_context,
             self._topology.sub_topologies[task_id.sub_topology],
             task_id.partition,
             stores=start.stores,

@@ -32,7 +32,7 @@ _ALWAYS: Final = (
     "moved",
     "newer_row",
     "own_clock",
-    "pulse",
+    "heartbeat",
     "set_aside",
     "time_in",
     "version",
@@ -90,9 +90,9 @@ class CodeWriter:
         """By the local variable that counts, the expression that it is added to."""
 
     def _loop(self, line: str) -> None:
-        """Open a loop that may run for long; see `Pulse`."""
+        """Open a loop that may run for long; see `StepHeartbeat`."""
         self._open(line)
-        self._line("if pulse.is_due: pulse.beat()")
+        self._line("if heartbeat.is_due: heartbeat.beat()")
 
     def _end_of_record(self, fail: str) -> None:
         self._indent = 3

@@ -54,7 +54,7 @@ from .sender import end_transaction_of
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
-GATHER_S: Final = 0.05
+LINGER_S: Final = 0.05
 """The longest wait for a leader that should answer at once. Late records join a later commit."""
 IDLE_STALLS_MAX: Final = 3
 """How many stalls without computing a worker accepts before it changes to librdkafka.
@@ -124,9 +124,9 @@ class DirectInput(ClusterInput):
         """
         return self._poll(timeout_s, limit, self._fetcher.poll)
 
-    def gather(self, wait_s: float, *, limit: int) -> Polled:
+    def linger(self, wait_s: float, *, limit: int) -> Polled:
         self._stop.wait(wait_s)
-        return self._poll(GATHER_S, limit, self._fetcher.poll_once)
+        return self._poll(LINGER_S, limit, self._fetcher.poll_once)
 
     def _poll(self, timeout_s: float, limit: int, fetch: Callable[..., Fetched[Any]]) -> Polled:
         end_s = time.monotonic() + timeout_s

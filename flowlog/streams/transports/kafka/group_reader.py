@@ -111,7 +111,7 @@ class GroupReader(ClusterInput):
         self.ration.count += len(messages)
         return self._split(messages)
 
-    def gather(self, wait_s: float, *, limit: int) -> Polled:
+    def linger(self, wait_s: float, *, limit: int) -> Polled:
         """Wait, and then poll. The client fetches in the background meanwhile."""
         self._stop.wait(wait_s)
         return self.poll(0.0, limit=limit)

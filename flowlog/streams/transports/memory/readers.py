@@ -151,7 +151,7 @@ class MemoryInput:
         self._machine.poll_wait_s = 0.0 if polled.batches or polled.ends else timeout_s
         return polled
 
-    def gather(self, wait_s: float, *, limit: int) -> Polled:
+    def linger(self, wait_s: float, *, limit: int) -> Polled:
         polled = self.poll(wait_s, limit=limit)
         self._machine.poll_wait_s = wait_s
         return polled

@@ -29,4 +29,4 @@ def next_pass(run):
 
 
 def set_role(run, monkeypatch, **role):
-    monkeypatch.setattr(type(run.session.links.guard), "role", VersionRole(**role))
+    monkeypatch.setattr(type(run.session.context.guard), "role", VersionRole(**role))

@@ -66,8 +66,8 @@ def test_a_backfill_reads_the_records_below_the_tasks_offset(start, monkeypatch,
     monkeypatch.setattr(backfill, "BATCH_RECORDS", 2)
     caplog.set_level("INFO")
     run, job, share = behind(start)
-    opened = spy(run.session.links.admin, "open_reader")
-    asked, sent = spy(run.session.links.admin, "offset_ranges"), spy(job._steps, "maybe_send")
+    opened = spy(run.session.context.admin, "open_reader")
+    asked, sent = spy(run.session.context.admin, "offset_ranges"), spy(job._steps, "maybe_send")
     assert share.ranges == (Backfill("in", ("new",), 0, 5, 0),)
     assert (share.holds_input, share.is_filling, share.incomplete) == (True, True, {"new"})
     for offset in 0, 2, 4:
@@ -86,8 +86,8 @@ def test_a_backfill_reads_the_records_below_the_tasks_offset(start, monkeypatch,
 
 def test_the_reader_is_closed_once_nothing_is_left_to_read(start):
     run, job, share = behind(start)
-    reader = Mock(wraps=run.session.links.admin.open_reader())
-    run.session.links.admin.open_reader = lambda: reader
+    reader = Mock(wraps=run.session.context.admin.open_reader())
+    run.session.context.admin.open_reader = lambda: reader
     job.run([share], never)
     reader.unassign.assert_called_once_with(FIRST)
     reader.close.assert_not_called()
@@ -98,7 +98,7 @@ def test_the_reader_is_closed_once_nothing_is_left_to_read(start):
 def test_the_reader_stays_open_while_any_task_reads(start, monkeypatch):
     monkeypatch.setattr(backfill, "BATCH_RECORDS", 2)
     run, job, share = behind(start)
-    opened = spy(run.session.links.admin, "open_reader")
+    opened = spy(run.session.context.admin, "open_reader")
     follower = Mock(holds_input=False, pending=[Backfill(KEYED, ("new",), 0, 3)])
     for _ in range(2):
         job.poll([share, follower])
@@ -170,7 +170,7 @@ def test_the_marker_of_a_transaction_is_not_taken_for_deleted_records(start, mon
     run, job, share = behind(start, count=0)
     for _ in range(3):
         run.hide(FIRST)()
-    asked = spy(run.session.links.admin, "offset_ranges")
+    asked = spy(run.session.context.admin, "offset_ranges")
     while share.pending:
         job.run([share], never)
     assert (counted(run), asked.call_count) == (3, 1)
@@ -329,8 +329,8 @@ def banking(start, partition=0):
 
 def as_repartitioned(run):
     topology = with_placement(run.topology, Placement(1, 2))
-    around = Mock(topology=topology, partition_counts=run.cluster.partition_counts())
-    return lambda task, last: Backfills(task, around, last)
+    task_context = Mock(topology=topology, partition_counts=run.cluster.partition_counts())
+    return lambda task, last: Backfills(task, task_context, last)
 
 
 def test_the_range_of_a_projection_has_the_commands_too(start):
@@ -399,7 +399,7 @@ def test_a_history_ends_at_the_offset_that_its_source_has_noted(start):
     next_pass(run)
     assert job.poll([share]) == []
     run.write(PAST, 2)
-    note_history_end(run.session.links.admin, "app", "past")
+    note_history_end(run.session.context.admin, "app", "past")
     run.write(PAST)
     next_pass(run)
     assert (job.poll([share]), share.ends) == ([share], {"past": {"past": 2}})
@@ -415,7 +415,7 @@ def test_a_history_ends_at_the_offset_that_its_source_has_noted(start):
 def test_the_connector_log_is_read_only_now_and_then_and_only_during_a_history(start, has_passed):
     run, job, share = historic(start, PAST)
     share = job.join(share.task, TaskPosition(histories={"past": has_passed}))
-    asked = spy(run.session.links.quick_admin, "describe_topics")
+    asked = spy(run.session.context.quick_admin, "describe_topics")
     next_pass(run)
     for _ in range(2):
         job.poll([share])
@@ -436,7 +436,7 @@ def test_the_connector_log_is_read_only_now_and_then_and_only_during_a_history(s
 )
 def test_a_history_behind_a_new_key_waits_for_each_writer(start, second, is_written):
     run, job, share = historic(start, (KEYED, 0), is_rekeyed=True)
-    note_history_end(run.session.links.admin, "app", "past")
+    note_history_end(run.session.context.admin, "app", "past")
     run.commit_for("app", PAST, 0, TaskPosition(sent={KEYED: 0}, histories={"past": True}))
     if second:
         run.commit_for("app", ("past", 1), 0, second)
@@ -454,7 +454,7 @@ def test_one_reader_serves_the_tasks_that_come_and_go(start, monkeypatch):
     for part in FIRST, SECOND:
         run.write(part, 5)
     job, shares = job_of(run, BackfillJob), [due(run, 5, task=one) for one in run.tasks.values()]
-    opened = spy(run.session.links.admin, "open_reader")
+    opened = spy(run.session.context.admin, "open_reader")
     for chosen in shares[:1], [], shares[1:], shares[:1]:
         job.run(chosen, never)
     assert ([one.pending[0].offset for one in shares], opened.call_count) == ([4, 2], 1)

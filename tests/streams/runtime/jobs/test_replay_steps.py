@@ -47,7 +47,7 @@ class Failing:
         run.step({FIRST: 3}, after_s=1)
         self.job, self.share = job_of(run, ReplayJob), run.task.shares.of(ReplayShare)
         self.shares = [task.shares.of(ReplayShare) for task in run.tasks.values()]
-        self.store = AppLetters(run.session.links.admin, "app", None)
+        self.store = AppLetters(run.session.context.admin, "app", None)
         self.letters, self.is_broken = self.store.read(), False
 
     def ask(self, *letters):
@@ -123,7 +123,7 @@ def test_a_new_task_waits_until_the_log_is_read_to_its_end(start):
     app.ask()
     assert app.due([new]) == {}
     end(is_aborted=True)
-    asked = spy(app.run.session.links.quick_admin, "end_offsets")
+    asked = spy(app.run.session.context.quick_admin, "end_offsets")
     app.ask()
     app.ask()
     assert (list(app.due([new])), asked.called) == ([0], False)
@@ -133,7 +133,7 @@ def test_a_log_that_was_replaced_is_read_to_its_end_again(start):
     app = Failing(start)
     app.ask(app.letters[0])
     app.run.cluster.delete_topic(app.job._log.part.topic)
-    app.run.session.links.quick_admin.end_offsets = Mock(
+    app.run.session.context.quick_admin.end_offsets = Mock(
         side_effect=lambda parts: dict.fromkeys(parts, 9)
     )
     app.ask(app.letters[1])

@@ -71,7 +71,7 @@ class Erasing:
     def __init__(self, run, *entries):
         self.run, self.job = run, job_of(run, ErasureJob)
         self.share = run.task.shares.of(ErasureShare)
-        self.log = ErasureLog(run.session.links.admin, "app")
+        self.log = ErasureLog(run.session.context.admin, "app")
         self.append(*entries)
 
     def append(self, *entries):
@@ -129,7 +129,7 @@ def test_a_version_deletes_only_what_was_erased_while_it_did_not_run(start):
 def test_a_version_that_is_being_built_waits_for_the_cut(start, monkeypatch):
     erasing = Erasing(with_rows(start), erasure(b"a", 5))
     set_role(erasing.run, monkeypatch, is_live=False)
-    asked = spy(erasing.run.session.links.quick_admin, "positions")
+    asked = spy(erasing.run.session.context.quick_admin, "positions")
     erasing.poll()
     assert (erasing.share.holds_input, erasing.job.need(erasing.share)) == (True, None)
     asked.assert_not_called()
@@ -137,7 +137,7 @@ def test_a_version_that_is_being_built_waits_for_the_cut(start, monkeypatch):
 
 def test_the_other_tasks_are_looked_at_only_now_and_then(start):
     erasing = Erasing(with_rows(start), erasure(b"a", 5))
-    asked = spy(erasing.run.session.links.quick_admin, "positions")
+    asked = spy(erasing.run.session.context.quick_admin, "positions")
     erasing.poll()
     erasing.job._barriers.begin_pass()
     erasing.job.poll([erasing.share])
@@ -156,7 +156,7 @@ def test_a_task_waits_while_the_erasure_of_its_commit_cannot_be_read(start):
     erasing = Erasing(with_rows(start))
     share = erasing.job.join(erasing.run.task, TaskPosition(erasure=ErasureProgress(5)))
     assert share.holds_input
-    erasing.run.session.links.admin.describe_topics = away
+    erasing.run.session.context.admin.describe_topics = away
     assert (erasing.job.poll([share, erasing.share]), share.holds_input) == ([share], True)
 
 
@@ -188,7 +188,7 @@ def test_time_stands_still_while_the_rows_of_a_key_are_searched(start):
 
 def test_a_task_without_an_offset_takes_the_end_of_its_input_to_commit_an_erasure(start):
     erasing = Erasing(with_rows(start), erasure(b"a", 5))
-    task, admin = erasing.run.task, erasing.run.session.links.admin
+    task, admin = erasing.run.task, erasing.run.session.context.admin
     erasing.poll()
     task.next_offsets.clear()
     working, admin.stable_offsets = admin.stable_offsets, away
@@ -226,7 +226,7 @@ class Resyncing:
             run.cluster.create_topic("old", 4)
             for partition, *row in earlier:
                 run.write(("old", partition), row=(*row, None, None))
-        [self.request] = request_resyncs(run.session.links.admin, "app", [request], "id")
+        [self.request] = request_resyncs(run.session.context.admin, "app", [request], "id")
         self.job.catch_up(list(run.cluster.topics))
 
     def need(self):
@@ -343,7 +343,7 @@ def test_the_earlier_table_is_loaded_in_steps_and_waits_for_records(start):
 
 def test_a_correction_waits_while_the_cluster_is_away(start):
     resync = correcting(start)
-    resync.run.session.links.admin.offset_ranges = away
+    resync.run.session.context.admin.offset_ranges = away
     assert (resync.need(), resync.job.step(resync.share, never)) == (Need.NOTHING, False)
 
 
@@ -454,7 +454,7 @@ def test_the_walks_of_removed_tables_and_steps_are_forgotten(start):
 def test_a_migration_keeps_its_table_from_queries_and_waits_for_the_cluster(start):
     run, job, share = walking(start, RowWalk("seen", "m"))
     assert (share.incomplete, share.holds_steps) == ({"seen"}, True)
-    admin = run.session.links.quick_admin
+    admin = run.session.context.quick_admin
     working, admin.positions = admin.positions, away
     next_pass(run)
     assert job.need(share) is None
@@ -606,7 +606,10 @@ def test_a_task_without_a_partition_of_the_earlier_table_deletes_nothing(start):
     run.cluster.create_topic("old", 1)
     run.write(("old", 0))
     request_resyncs(
-        run.session.links.admin, "app", [Resync("seen", earlier=EarlierTable("old", "keyed"))], "id"
+        run.session.context.admin,
+        "app",
+        [Resync("seen", earlier=EarlierTable("old", "keyed"))],
+        "id",
     )
     for _ in range(5):
         run.step(after_s=1)
@@ -616,7 +619,7 @@ def test_a_task_without_a_partition_of_the_earlier_table_deletes_nothing(start):
 def test_a_resync_job_closes_its_log_and_keeps_a_request_that_is_under_way(start):
     resync = correcting(start)
     opened, close = (
-        spy(resync.run.session.links.admin, "open_reader"),
+        spy(resync.run.session.context.admin, "open_reader"),
         spy(resync.job._requests, "close"),
     )
     resync.step(Need.NOTHING)

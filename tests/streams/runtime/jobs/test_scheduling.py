@@ -23,8 +23,8 @@ from tests.streams.runtime.jobs.bench import always, away, never
 
 def tools():
     made = MagicMock()
-    made.links.clock = VirtualClock()
-    made.barriers = Barriers(made.links)
+    made.session_context.clock = VirtualClock()
+    made.barriers = Barriers(made.session_context)
     return made
 
 
@@ -44,7 +44,7 @@ class Chore(Job):
 
     def step(self, share, is_over):
         share.events.append("step")
-        self._links.clock.advance(share.duration_s)
+        self._session_context.clock.advance(share.duration_s)
         return share.works
 
 
@@ -169,11 +169,11 @@ def test_a_job_outlasts_an_outage_but_no_refusal():
 
 def test_the_commits_are_read_once_in_a_pass_and_only_now_and_then():
     made = tools()
-    barriers, reads, reached = made.barriers, made.links.quick_admin.positions, Mock()
+    barriers, reads, reached = made.barriers, made.session_context.quick_admin.positions, Mock()
     reached.return_value = False
-    made.links.clock.now_s = 0.0
+    made.session_context.clock.now_s = 0.0
     for now_s, count in (0, 1), (CHECK_S / 2, 1), (CHECK_S, 2), (CHECK_S * 1.5, 2):
-        made.links.clock.now_s = now_s
+        made.session_context.clock.now_s = now_s
         assert [barriers.has_passed(point, reached) for point in "ab"] == [False, False]
         assert (reads.call_count, reached.call_count) == (count, 2 * count)
         barriers.begin_pass()
@@ -182,7 +182,7 @@ def test_the_commits_are_read_once_in_a_pass_and_only_now_and_then():
 def test_a_pass_that_asks_puts_off_the_next_one_from_its_first_question():
     made = tools()
     assert made.barriers.may_ask()
-    made.links.clock.advance(1)
+    made.session_context.clock.advance(1)
     assert made.barriers.may_ask()
     made.barriers.begin_pass()
     assert made.barriers.may_ask()

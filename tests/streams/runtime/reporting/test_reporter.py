@@ -242,4 +242,4 @@ def test_a_worker_that_lets_a_trickle_arrive_is_not_busy(kind):
             raise InterruptedError(place_of(sys._getframe())[0])
 
     with pytest.raises(InterruptedError, match="polling"):
-        kind.gather(SimpleNamespace(_stop=Stop()), 0.1, limit=1)
+        kind.linger(SimpleNamespace(_stop=Stop()), 0.1, limit=1)

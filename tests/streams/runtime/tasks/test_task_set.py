@@ -16,8 +16,8 @@ from flowlog.streams.ports import Committed
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.progress.writer_commits import WriterCommits
 from flowlog.streams.runtime.results.counters import Counters
-from flowlog.streams.runtime.steps.pulse import Pulse
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.heartbeat import StepHeartbeat
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.tasks.state_check import StateCheck
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.state.budget import StateMemory
@@ -76,16 +76,18 @@ def tasks_of(
     nothing: Any = None
     counts = dict.fromkeys(app.topology().source_topics(), 2)
     ids = {"lines": "new", "app-seen-changelog": "new"}
-    shared = SystemClock().now_ms, memory or StateMemory(), Pulse(), Counters()
+    shared = SystemClock().now_ms, memory or StateMemory(), StepHeartbeat(), Counters()
     erased = ErasedKeys(app.topology(), ids)
     commits = defaultdict(lambda: WriterCommits(()))
-    around = Surroundings(
+    task_context = TaskContext(
         app.topology(), counts, ids, nothing, nothing, *shared, erased, nothing, TIMING, commits
     )
     definitions = {"text": Definition({"seen": StoreDefinition("str json none")})}
-    check = StateCheck(around, definitions.get, cluster_id, "", define(around.topology, {}))
+    check = StateCheck(
+        task_context, definitions.get, cluster_id, "", define(task_context.topology, {})
+    )
     return TaskSet(
-        around,
+        task_context,
         lambda name, partition: store or CountedStore(),
         restorer,
         check,

@@ -72,7 +72,7 @@ class AsOfJoinNode(StreamJoinNode):
             context.stores[self.name],
             self.checked_serde(context, self.side_serdes[0], keeps_shapes=True),
             _reader(self.table, tables, serdes),
-            context.pulse.before(self.function.call),
+            context.heartbeat.before(self.function.call),
             table_count=len(tables),
             is_inner=self.how == "inner",
             history_ms=self.history_ms,

@@ -898,7 +898,7 @@ class StoreNode(OperatorNode, ABC):
         checked = with_round_trips(
             serde, "value", self.name, keeps_shapes=keeps_shapes, is_output=not keeps_shapes
         )
-        return context.pulse.before_serde(checked)
+        return context.heartbeat.before_serde(checked)
 
     def refusal_as_new(self, topic: str) -> StateError | None:
         """The error if it cannot be added to an app that has read this input."""
@@ -969,7 +969,7 @@ class UserStateNode(StoreNode):
 
     def running_serde(self, context: StepContext) -> Serde[Any]:
         """`stored_serde`, for its operator."""
-        return context.pulse.before_serde(self.stored_serde(context.app, context.list_paths))
+        return context.heartbeat.before_serde(self.stored_serde(context.app, context.list_paths))
 
     def needs_guard(self, context: StepContext) -> bool:
         """Whether a state must be copied before a function runs, to undo the call if it raises."""

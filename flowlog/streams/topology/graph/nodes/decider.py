@@ -171,7 +171,7 @@ class DeciderNode(UserStateNode):
         return Decider(
             self.model,
             context.stores[self.name],
-            context.pulse.before_serde(self.user_serde(context.app, context.list_paths)),
+            context.heartbeat.before_serde(self.user_serde(context.app, context.list_paths)),
             context.operator_of(self.ids, StateMaps),
             Outlet(
                 send,

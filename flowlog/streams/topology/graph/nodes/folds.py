@@ -276,7 +276,7 @@ class FoldNode(UserStateNode):
             init = self.init if ready is None else ready.init
             ctx = context.new_ctx(self.state_key_serde)
             bind = ctx.bind if self.takes_context or self.undo_takes_context else None
-            fold = context.pulse.before(_row_fold(self, ctx))
+            fold = context.heartbeat.before(_row_fold(self, ctx))
             return Fold(
                 self.name, fold, init, needs_guard=guard, bind=bind, result=result, folds_rows=True
             )
@@ -307,7 +307,7 @@ class FoldNode(UserStateNode):
         needs_guard = self.needs_guard(context)
         return Fold(
             self.name,
-            context.pulse.before(function),
+            context.heartbeat.before(function),
             self.init,
             needs_guard=needs_guard,
             bind=bind,

@@ -49,11 +49,11 @@ class FrameNode(FunctionNode, OperatorNode):
 
     def build(self, context: StepContext) -> FrameStep:
         function = self.function
-        pulse = context.pulse
+        heartbeat = context.heartbeat
 
         def call(frame: Any) -> Any:
-            if pulse.is_due:
-                pulse.beat()
+            if heartbeat.is_due:
+                heartbeat.beat()
             return function.call(frame, *map(context.resource, function.resources))
 
         inputs, results = self.frames()

@@ -366,7 +366,7 @@ class RowJoinNode(PrivateRowsNode):
         left, right = (
             parent.row_serde.decode for parent in self.parents if isinstance(parent, ChangesNode)
         )
-        return context.pulse.before(
+        return context.heartbeat.before(
             lambda left_row, right_row: condition(left(left_row), right(right_row))
         )
 

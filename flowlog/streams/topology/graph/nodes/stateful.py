@@ -34,7 +34,7 @@ from .base import SORT_FIRST, Node, ScheduleNode, SideStoreNode, UserStateNode
 from .calling import CallingNode
 from .facts import CodeFacts, TimeFacts
 from .sources import key_origins
-from .step_context import Pulse, StepContext
+from .step_context import StepContext, StepHeartbeat
 
 
 @dataclass(eq=False, kw_only=True)
@@ -139,7 +139,7 @@ class StatefulNode(CallingNode, UserStateNode):
         inject = partial(
             _with_injected,
             self,
-            pulse=context.pulse,
+            heartbeat=context.heartbeat,
             context=ctx,
             state=state,
             maps=maps,
@@ -255,7 +255,7 @@ def _with_injected(
     node: StatefulNode,
     function: Function,
     *,
-    pulse: Pulse,
+    heartbeat: StepHeartbeat,
     context: Ctx,
     state: State[Any],
     maps: Mapping[str, StateMaps],
@@ -284,12 +284,12 @@ def _with_injected(
     )
 
     def call(*values: Any) -> Sequence[Any]:
-        if pulse.is_due:
-            pulse.beat()
+        if heartbeat.is_due:
+            heartbeat.beat()
         try:
             given = user_function(*values, *injected)
             if is_generator:
-                given = pulse.before_each(given)
+                given = heartbeat.before_each(given)
                 results: Sequence[Any] = list(map(copy_value, given) if needs_copy else given)
             else:
                 results = (copy_value(given) if needs_copy else given,)

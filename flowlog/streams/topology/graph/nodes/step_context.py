@@ -21,10 +21,10 @@ if TYPE_CHECKING:
     from .base import Node, OperatorNode
 
 
-class Pulse(Protocol):
+class StepHeartbeat(Protocol):
     """The interface that lets the worker act between two calls of the app's functions.
 
-    See `runtime.steps.pulse`.
+    See `runtime.steps.heartbeat`.
     """
 
     is_due: bool
@@ -69,7 +69,7 @@ class StepContext:
     send: Send
     new_ctx: Callable[[Serde[Any]], Ctx]
     resource: Callable[[Parameter], Any]
-    pulse: Pulse
+    heartbeat: StepHeartbeat
     wall_clock: Callable[[], int]
     expects_records: Callable[[], bool]
     partition_of: Callable[[str, bytes], int]

@@ -15,7 +15,7 @@ from .version_guard import VersionGuard
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Links:
+class SessionContext:
     """A session's Kafka clients (see `ports`), its clock and stop signal, and its checks of the cluster.
 
     app: the application id, which is also the group's.

@@ -16,12 +16,12 @@ from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.topology.topology import Topology
 
-from .pulse import Pulse
+from .heartbeat import StepHeartbeat
 from .rewrite import Rewrite
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class TaskContext:
     """The things that a worker hands to each of its tasks.
 
     `wall_clock` gives ms since 1970. The partition counts are updated in place.
@@ -34,7 +34,7 @@ class Surroundings:
     global_rows: GlobalRows
     wall_clock: Callable[[], int]
     memory: StateMemory
-    pulse: Pulse
+    heartbeat: StepHeartbeat
     counters: Counters
     erased: ErasedKeys
     secrets: Callable[[str], Callable[[bytes, int], bytes]]

@@ -1,12 +1,13 @@
 """Lets a worker stay in its consumer group during a long batch, or end that batch early.
 
-It gives the worker a callback between two calls of the app's functions.
+It gives the worker a callback between two calls of the app's functions. It is not Kafka's group
+heartbeat, which the client sends by itself.
 
 Batch sizing (`Pace`) cannot keep every batch short. One record may close any number of windows,
 fire as many timers or make as many results, each for a slow step. So every loop that calls the
 app's functions has this line, which costs a few nanoseconds:
 
-    if pulse.is_due: pulse.beat()
+    if heartbeat.is_due: heartbeat.beat()
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from flowlog.streams.serdes.dataclass_json import is_native
 from flowlog.streams.serdes.serde import Serde
 
 
-class Pulse:
+class StepHeartbeat:
     """A flag that asks the task thread to call back. The tasks of one worker share it."""
 
     __slots__ = ("is_due", "on_beat")

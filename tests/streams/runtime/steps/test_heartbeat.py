@@ -1,4 +1,4 @@
-"""However one record leads to many calls of a function, the pulse can beat between any two."""
+"""However one record leads to many calls of a function, a heartbeat can come between any two."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.runtime import session
-from flowlog.streams.runtime.steps.pulse import Pulse
+from flowlog.streams.runtime.steps.heartbeat import StepHeartbeat
 
 KEYS = "a", "b", "c"
 Slow = Callable[[], int]
@@ -145,13 +145,15 @@ APPS = {
 
 
 @pytest.mark.parametrize("name", APPS)
-def test_the_pulse_beats_between_any_two_calls(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    app, pulse, missed = fl.App("app", partitions=1), Pulse(), list[bool]()
-    monkeypatch.setattr(session, "Pulse", lambda: pulse)
+def test_a_heartbeat_comes_between_any_two_calls(
+    monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    app, heartbeat, missed = fl.App("app", partitions=1), StepHeartbeat(), list[bool]()
+    monkeypatch.setattr(session, "StepHeartbeat", lambda: heartbeat)
 
     def slow() -> int:
-        missed.append(pulse.is_due)
-        pulse.is_due = True
+        missed.append(heartbeat.is_due)
+        heartbeat.is_due = True
         return 1
 
     APPS[name](app, slow)
