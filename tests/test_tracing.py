@@ -14,7 +14,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.progress.marks import HEADER
+from flowlog.streams.progress.watermarks import HEADER
 from tests.e2e.running_worker import RunningWorker, read_committed
 
 

@@ -40,7 +40,7 @@ RAW: Final = pa.schema(
 )
 BATCH_BYTES: Final = 2 << 20
 BATCH_ROWS: Final = 50_000
-_MARK: Final = r"(?s)^\x00.{12}$"
+_WATERMARK: Final = r"(?s)^\x00.{12}$"
 _SIGNATURE: Final = r"(?s)\x00flw..$"
 
 
@@ -63,7 +63,7 @@ def read_raw(
     with closing(read(cluster, left, watch)) as batches:
         for raw in batches:
             if topic.endswith("-repartition"):
-                raw = _without_marks(raw)
+                raw = _without_watermarks(raw)
             elif topic.endswith("-changelog"):  # The task's input offsets are not a row.
                 from flowlog.streams.stored.changelog import INPUTS_KEY  # slow to import
 
@@ -72,10 +72,10 @@ def read_raw(
                 yield raw
 
 
-def _without_marks(raw: Any) -> Any:
-    """A repartition topic also has what its writers tell its readers; see `progress.marks`."""
-    is_mark = pc.and_(raw["key"].is_null(), pc.match_substring_regex(raw["value"], _MARK))
-    raw = raw.filter(pc.invert(is_mark.fill_null(False)))
+def _without_watermarks(raw: Any) -> Any:
+    """A repartition topic also has what its writers tell its readers; see `progress.watermarks`."""
+    is_watermark = pc.and_(raw["key"].is_null(), pc.match_substring_regex(raw["value"], _WATERMARK))
+    raw = raw.filter(pc.invert(is_watermark.fill_null(False)))
     values = pc.replace_substring_regex(raw["value"], _SIGNATURE, "")
     return raw.set_column(RAW.names.index("value"), "value", values)
 

@@ -1,6 +1,6 @@
 """Version numbers of stored data, so that no release misreads what a later one has written.
 
-They cover commit metadata, app definitions, changelogs, watermark records (marks), control logs and
+They cover commit metadata, app definitions, changelogs, watermarks, control logs and
 local stores.
 
 Data without a number has format 2, except the commits that `first_format` recognizes. A release that

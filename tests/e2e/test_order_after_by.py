@@ -13,8 +13,8 @@ from uuid import uuid4
 import pytest
 
 import flowlog as fl
-from flowlog.streams.progress.marks import EVERYTHING
 from flowlog.streams.progress.merged_input import MergedInput
+from flowlog.streams.progress.watermarks import EVERYTHING
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.worker_process import WorkerProcess
 from tests.waiting import wait_until
@@ -112,7 +112,9 @@ def test_a_topic_stays_sorted_when_the_fold_is_removed_with_records_in_flight(
         patch.setattr(MergedInput, "until_ms", lambda *_: -EVERYTHING)
         with RunningWorker(make_app(name), bootstrap, tmp_path) as old:
             list(sending(bootstrap, name, range(100)))
-            writers = [task for task in old.worker.running().values() if task.progress.marks.sent]
+            writers = [
+                task for task in old.worker.running().values() if task.progress.watermarks.sent
+            ]
             old.wait_until(lambda: sum(task.record_count for task in writers) == 100, "sent on")
     with RunningWorker(make_app(name, has_fold=False), bootstrap, tmp_path) as new:
         new.wait_until(

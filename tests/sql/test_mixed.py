@@ -8,7 +8,7 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.errors import FlowlogError
 from flowlog.frames import raw
 from flowlog.sql import session
-from flowlog.streams.progress import marks
+from flowlog.streams.progress import watermarks
 from tests.frames.logs import cluster_of, producer_of, send, write
 from tests.sql.asking import asking
 
@@ -151,12 +151,12 @@ def test_a_misspelt_field_is_not_searched_in_all_of_a_large_topic(ask, monkeypat
         assert ask.query.watch.read_count < 1000
 
 
-def test_a_repartition_topic_is_read_without_its_marks(ask, cluster, flowlog_broker):
+def test_a_repartition_topic_is_read_without_its_watermarks(ask, cluster, flowlog_broker):
     create_topic(cluster, NewTopic(topic := "shop-by-city-repartition", 1))
-    records = [{"value": marks.pack_mark(1, 2**41 - 1, marks.IDLE)}] * 3
+    records = [{"value": watermarks.pack_watermark(1, 2**41 - 1, watermarks.IDLE)}] * 3
     records += [
         {"key": "a", "value": b'{"n":2}' + end}
-        for end in (b"", marks.signature(10), marks.signature(200))
+        for end in (b"", watermarks.signature(10), watermarks.signature(200))
     ]
     send(producer_of(flowlog_broker), topic, records)
     assert ask(f'select count(*), sum(n) from "{topic}"') == [(3, 6)]

@@ -18,7 +18,7 @@ class Sandbox(LockstepWorker):
         super().start(wipe_state=wipe_state)
         self.session.committer.has_new_tasks = False
         for task in self.running().values():
-            task.progress.start_marks()
+            task.progress.start_watermarks()
             task.progress.needs_commit = False
 
     def topic(self, name):

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.streams.progress.horizon import Horizon, TimeRules
-from flowlog.streams.progress.marks import read_mark
+from flowlog.streams.progress.watermarks import read_watermark
 from flowlog.streams.testing import START_MS as NOW
 from tests.streams.sandbox import Sandbox
 
@@ -309,7 +309,7 @@ def test_a_join_on_a_backlog_stays_in_order(is_rekeyed: bool) -> None:
         assert [record.value for record in t.read("out")] == times
 
 
-def test_marks_do_not_carry_a_wrong_time() -> None:
+def test_watermarks_do_not_carry_a_wrong_time() -> None:
     plant = Plant("ts by")
     with plant.app.test(partitions=2) as t:
         with t.backlog():
@@ -320,9 +320,9 @@ def test_marks_do_not_carry_a_wrong_time() -> None:
             for _ in range(2):
                 sandbox.process(writer, limit=1)
                 sandbox.commit()
-        marks = [one for one in t.read_raw("plant-by-0-repartition") if one.key is None]
-    assert max(read_mark(mark.value or b"")[1] for mark in marks) == NOW + 1
-    assert max(mark.timestamp for mark in marks) == NOW + 1
+        watermarks = [one for one in t.read_raw("plant-by-0-repartition") if one.key is None]
+    assert max(read_watermark(watermark.value or b"")[1] for watermark in watermarks) == NOW + 1
+    assert max(watermark.timestamp for watermark in watermarks) == NOW + 1
 
 
 def test_the_row_of_a_table_is_kept_but_does_not_move_time() -> None:

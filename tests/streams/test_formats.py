@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.formats import NEWEST_FORMAT, NewerFormatError
-from flowlog.streams.progress.marks import pack_mark, read_mark
+from flowlog.streams.progress.watermarks import pack_watermark, read_watermark
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.stored.changelog import decode_inputs
@@ -31,7 +31,7 @@ def test_commits_of_both_released_formats_are_read():
     [
         (decode_position, json.dumps({"flowlog": NEWEST_FORMAT + 1, "t": []})),
         (decode_inputs, msgspec.msgpack.encode([3, {}])),
-        (read_mark, pack_mark(0, 0, 16) + b"more"),
+        (read_watermark, pack_watermark(0, 0, 16) + b"more"),
     ],
 )
 def test_a_later_format_is_refused(read, data):

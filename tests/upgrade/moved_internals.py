@@ -15,6 +15,7 @@ MOVED = {
     **{name: f"base.{name}" for name in ("clock", "logs", "ports")},
     "io.columns": "io.writing.columns",
     "streams.connection.waiting": "base.awaiting",
+    "streams.progress.marks": "streams.progress.watermarks",
     "streams.reading": "streams.queries.reading",
     "streams.runtime.tasks.stored_rows": "streams.runtime.jobs.scans",
     "streams.operators.state_maps": "streams.operators.steps.state_maps",
@@ -31,6 +32,9 @@ MOVED = {
 
 for old, new in MOVED.items():
     sys.modules[f"flowlog.{old}"] = import_module(f"flowlog.{new}")
+
+watermarks = sys.modules["flowlog.streams.progress.marks"]
+watermarks.read_mark = watermarks.read_watermark
 
 
 def guard_imports(path):

@@ -94,7 +94,7 @@ class Market:
                 producer.produce(topic, value, key)
 
     def unread(self, topics):
-        """Those of these topics that have unread records. A mark has no key."""
+        """Those of these topics that have unread records. A watermark has no key."""
         offsets = {part: one.offset for part, one in self.admin.positions("market").items()}
         ranges = {
             part: OffsetRange(offsets.get((part.topic, part.number), 0), end)

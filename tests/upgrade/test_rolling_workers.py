@@ -17,7 +17,7 @@ PAGES = "abcdefgh"
 
 @pytest.mark.parametrize("release", since(FOURTH))
 def test_windows_close_whole_through_a_rolling_upgrade_and_the_way_back(release, tmp_path):
-    """The tree shares marks and RocksDBs. 2c315a43 knows neither."""
+    """The tree shares watermarks and RocksDBs. 2c315a43 knows neither."""
     rounds, closed = count(1), []
 
     def click(running):

@@ -146,7 +146,7 @@ class Books:
         return {"BOOKS_HELD": str(path)}
 
     def in_flight(self):
-        """The repartition topics that have unread records. A mark has no key."""
+        """The repartition topics that have unread records. A watermark has no key."""
         topics = [name for name in self.admin.partition_counts() if name.endswith("-repartition")]
         offsets = {part: one.offset for part, one in self.admin.positions("books").items()}
         ranges = {

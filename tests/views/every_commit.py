@@ -69,8 +69,8 @@ class Probe:
 def flush_with_probe(views):
     flush = Task.flush
 
-    def probing(task, joint_marks=None):
-        if not flush(task, joint_marks):
+    def probing(task, joint_watermarks=None):
+        if not flush(task, joint_watermarks):
             return False
         nodes = [node for node in task.sub_topology.stores if node.name in views]
         rows = {

@@ -269,7 +269,9 @@ class CatchUp:
         while settling.goals_ms and not self.cancelled.is_set():
             self._extra_s = settling.extra_s
             self._until(settling.missing)
-            grown |= self._pass_ends(topics, passed)  # The marks of the writers that fell silent.
+            grown |= self._pass_ends(
+                topics, passed
+            )  # The watermarks of the writers that fell silent.
             if not settling.missing():
                 break
         return grown

@@ -1,6 +1,4 @@
-"""Event-time tracking: a task's watermark (stream time), and which input it may process next.
-
-A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
+"""Event-time tracking: a task's stream time, and which input it may process next.
 
 A task runs one partition of an app. There is no I/O and no clock here: time is an argument.
 
@@ -11,13 +9,13 @@ if that partition was silent for longer than the app's `wait`. No timeout concer
 `InputProgress`: up to what moment has the task received this partition, and is it silent?
 `Producers`: since when have they had nothing to write, and how late do they write?
 `Failover`: is it quiet only because its leader has failed?
-`Writers`: what do the marks say of each task that writes a repartition topic?
+`Writers`: what do the watermarks say of each task that writes a repartition topic?
 `WriterCommits`: up to what moment has each of those tasks committed its input?
 `StreamTime`: which event time have all inputs reached?
 `JoinTime`: which rows may a join forget?
 `TaskProgress`: what may this task do now, what does it report, and what does it wait for?
 
-`Inputs` buffers a task's messages, and picks the next. `Timing` has the durations, and `marks` the
+`Inputs` buffers a task's messages, and picks the next. `Timing` has the durations, and `watermarks` the
 bytes. Names that end in `_s` are seconds on the worker's monotonic clock. Names that end in `_ms` are
 event time, except in `idleness`.
 """

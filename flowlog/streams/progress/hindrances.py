@@ -188,7 +188,7 @@ class Hindrances:
         self.last_silence = self._ending.pop(topic, self.last_silence)
 
     def note_passed(self, topic: str, before: int, after: int, now_s: float) -> None:
-        """Note that a mark has changed which writers time passes; see `Writers.passed`."""
+        """Note that a watermark has changed which writers time passes; see `Writers.passed`."""
         if fell_silent := after & ~before:
             self._silent_since_s[topic, fell_silent] = now_s - self._plan.timing.wait_s
         if woken := before & ~after:

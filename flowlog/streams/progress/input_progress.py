@@ -83,7 +83,7 @@ class InputProgress:
 
     @property
     def is_fetched(self) -> bool:
-        """Whether the client is fetching it. If not, no marks arrive, and its end offset is old."""
+        """Whether the client is fetching it. If not, no watermarks arrive, and its end offset is old."""
         return not (self.is_paused or self.is_cut_off)
 
     @property

@@ -24,8 +24,8 @@ from operator import attrgetter, methodcaller
 from typing import Any, ClassVar, Final, Protocol
 
 from .input_progress import AllInputs, InputProgress
-from .marks import EVERYTHING
 from .sizes import Sizes
+from .watermarks import EVERYTHING
 
 TimeOf = Callable[[Any], int]
 Allowed = Callable[[str, int], int]
@@ -414,7 +414,7 @@ class Inputs:
         return end_ms, awaited
 
     def end_empty_loads(self) -> bool:
-        """End the load of a routed table whose last marks came before the start; True if one ends."""
+        """End the load of a routed table whose last watermarks came before the start; True if one ends."""
         idle = [
             topic for topic in self.topics if topic.progress.is_loading and topic.progress.is_idle
         ]

@@ -1,6 +1,6 @@
-"""The watermark by which joins drop buffered rows. It waits for a silent partition for minutes.
+"""The time by which joins drop buffered rows. It waits for a silent partition for minutes.
 
-Windows are closed by another watermark, the task's stream time.
+Windows are closed by another time, the task's stream time.
 
 Stream time must pass a silent partition soon, because windows wait for it. Nobody waits for a join to
 forget. Suppose that payments are replayed an hour behind the orders, and pause:

@@ -1,9 +1,9 @@
 """The input buffer that sorts a repartition topic's messages by timestamp.
 
-It relies on marks, the watermark records in which each upstream task reports its event time.
+It relies on the watermarks in which each upstream task reports its event time.
 
 Many tasks write such a topic, and on a backlog one can be hours ahead of another. So a message is
-held until each writer has either passed its time, as the marks show, or has committed all input that
+held until each writer has either passed its time, as the watermarks show, or has committed all input that
 was written before it, as `WriterCommits` show. Each writer's messages keep their order. The processed
 messages are then not a prefix of the log, so a commit also records a processed offset per writer.
 """
@@ -20,7 +20,6 @@ from typing import Any, Final
 from flowlog.records.native import codec
 
 from .inputs import InputTopic
-from .marks import CARRIED, EVERYTHING, UNKNOWN_WRITER, is_signed, signature, take_signature
 from .sorted_rows import (
     SORTED_MESSAGE,
     SORTED_OFFSET,
@@ -29,13 +28,14 @@ from .sorted_rows import (
     Row,
     SortedRows,
 )
+from .watermarks import CARRIED, EVERYTHING, UNKNOWN_WRITER, is_signed, signature, take_signature
 from .writer_commits import WriterCommits
 from .writers import Writers
 
 HELD_MAX: Final = 200_000
 """The most messages held for slow writers; beyond this, the earliest is released anyway."""
 
-_MARK: Final = -1
+_WATERMARK: Final = -1
 _DONE: Final = struct.Struct(">HI")
 
 
@@ -92,7 +92,7 @@ class MergedInput(InputTopic):
         """
         super().__init__(name, lambda message: 0, is_table=is_table)
         self.received = Writers(writers.count, writers.absent)
-        """According to the marks that were received, before they are processed."""
+        """According to the watermarks that were received, before they are processed."""
         self.commits = commits
         self.awaited_writers = 0
         """A bit for each writer that the last `until_ms` found in flight."""
@@ -142,7 +142,7 @@ class MergedInput(InputTopic):
             offset = message.offset()
             index += 1
             if message.key() is None:
-                rows.add(self._note_mark(message), offset, _MARK, message)
+                rows.add(self._note_watermark(message), offset, _WATERMARK, message)
                 continue
             writer = take_signature(message)
             time_ms = message.timestamp()[1]
@@ -187,8 +187,8 @@ class MergedInput(InputTopic):
         """
         return time_ms
 
-    def _note_mark(self, message: Any) -> Any:
-        """Apply a mark, and return a time that sorts it after its writers' records."""
+    def _note_watermark(self, message: Any) -> Any:
+        """Apply a watermark, and return a time that sorts it after its writers' records."""
         writers, _, time_ms, _ = self.received.note(message)
         for writer, row in self._last.items():
             if row[SORTED_TIME] > time_ms and (writers >> writer & 1 or writer == UNKNOWN_WRITER):
@@ -320,6 +320,6 @@ class MergedInput(InputTopic):
         ahead = [
             (writer, end - offset)
             for writer, end in self._done.items()
-            if end > offset and writer != _MARK
+            if end > offset and writer != _WATERMARK
         ]
         return b64encode(b"".join(_DONE.pack(*pair) for pair in ahead)).decode()

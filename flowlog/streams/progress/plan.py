@@ -1,7 +1,4 @@
-"""The data that a task's event-time tracking starts from: its place in the app, and its last commit.
-
-A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
-"""
+"""The data that a task's event-time tracking starts from: its place in the app, and its last commit."""
 
 from __future__ import annotations
 
@@ -27,18 +24,18 @@ class Backdating:
     """A repartition topic's event-time lag behind the app's input, if windows are dated by their starts.
 
     records_ms: its records are at most so much earlier than the input that causes them.
-    marks_ms: its marks are at least so far behind that input.
+    watermarks_ms: its watermarks are at least so far behind that input.
     """
 
     records_ms: int
-    marks_ms: int
+    watermarks_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class ReadTopic:
     """A repartition topic that the task reads.
 
-    writers: in the order of their numbers in its marks.
+    writers: in the order of their numbers in its watermarks.
     absent: the numbers that no task has now.
     writer_inputs: by sub-topology of its writers, the topics whose records reach it.
     is_sorted: its records are processed in timestamp order.
@@ -66,9 +63,9 @@ class WrittenTopic:
     delay_ms: how far behind stream time its records may be.
     holders: the steps that may hold its records back.
     is_awaited: a downstream step depends on time, and must wait for what they hold.
-    reports_progress: its marks also say how far the task has read, for readers that sort by time.
-    loop_inputs: the inputs that its marks must not wait for, as they may wait for these marks.
-    is_in_loop: readers expect a new mark of a writer that is behind them, so they need its exact time.
+    reports_progress: its watermarks also say how far the task has read, for readers that sort by time.
+    loop_inputs: the inputs that its watermarks must not wait for, as they may wait for these watermarks.
+    is_in_loop: readers expect a new watermark of a writer that is behind them, so they need its exact time.
     has_own_clock: its holders use the time without `loop_inputs`, and its readers wait for them.
     is_outbox: its readers go by the task's stream time, which the events that they do not get move too.
     """
@@ -110,7 +107,7 @@ class IdleClose:
 class Plan:
     """The description of a task's topics and steps for event-time tracking; see `plan_progress`.
 
-    follows_marks: its stream time comes from marks, not from the timestamps of records.
+    follows_watermarks: its stream time comes from watermarks, not from the timestamps of records.
     needs_time: one of its steps, or one downstream, depends on time.
     waits_for_time: such a step goes by the time of all input, and not by that of each key.
     streams: the inputs from other programs that move its time, unless nothing else does.
@@ -126,7 +123,7 @@ class Plan:
     reads: Mapping[str, ReadTopic]
     writes: Sequence[WrittenTopic]
     partition_counts: Mapping[str, int]
-    follows_marks: bool
+    follows_watermarks: bool
     needs_time: bool
     waits_for_time: bool
     streams: Collection[str]

@@ -19,9 +19,9 @@ from typing import Any, Final
 
 from flowlog.streams.errors import StateError
 
-from .marks import EVERYTHING
 from .merged_input import MergedInput
 from .sorted_rows import SORTED_MESSAGE
+from .watermarks import EVERYTHING
 from .writer_commits import WriterCommits
 from .writers import Writers
 
@@ -116,7 +116,7 @@ class RoutedInput(MergedInput):
         self.progress.loads_to_end = False
 
     def _sent_until_ms(self, written_s: float) -> int:
-        """One ms less than usual: a lower partition may still send the time of its last mark."""
+        """One ms less than usual: a lower partition may still send the time of its last watermark."""
         until_ms = super()._sent_until_ms(written_s)
         return until_ms if until_ms == EVERYTHING else until_ms - 1
 

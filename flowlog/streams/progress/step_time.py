@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from .marks import EVERYTHING
+from .watermarks import EVERYTHING
 
 
 class SavedStepTime(NamedTuple):

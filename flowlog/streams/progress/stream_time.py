@@ -1,4 +1,4 @@
-"""Computes a task's watermark (stream time) over several partitions: the least of their event times.
+"""Computes a task's stream time over several partitions: the least of their event times.
 
 These are the partitions of its own streams, and those of the tasks that write its repartition topics.
 A task with a single such partition needs none of this: its time is the greatest timestamp so far.
@@ -27,9 +27,9 @@ from typing import Final
 from msgspec import Struct
 
 from .inputs import InputTopic
-from .marks import EVERYTHING
 from .plan import Backdating
 from .timing import Timing
+from .watermarks import EVERYTHING
 from .writers import Writers
 
 HISTORY_MAX: Final = 1_000
@@ -94,7 +94,7 @@ class StreamTime:
         tables: Collection[str] = (),
         seen_ms: int = -1,
     ) -> None:
-        """Follow the marks that the task has processed, and its own streams; both are by topic.
+        """Follow the watermarks that the task has processed, and its own streams; both are by topic.
 
         Args:
             backdated: the topics whose records may be earlier than the input that causes them.
@@ -168,10 +168,10 @@ class StreamTime:
         limit_ms = self._limit_ms(clock)
         clock.cap_ms = limit_ms if is_checked else min(limit_ms, self._silent_ms(clock))
 
-    def follow_marks(self) -> int:
-        """Move on after a mark has changed a writer; return the stream time."""
+    def follow_watermarks(self) -> int:
+        """Move on after a watermark has changed a writer; return the stream time."""
         for part in self._parts:
-            part.follow_marks()
+            part.follow_watermarks()
         self.now_ms = max(self.now_ms, min(self._reached_ms(), self._silent_ms()))
         return self.now_ms
 
@@ -347,5 +347,5 @@ class StreamTime:
         times = [self.latest_ms]
         for topic, backdating in self._backdated.items():
             if (latest_ms := self._writers[topic].latest_ms) >= 0:
-                times.append(latest_ms + backdating.marks_ms)
+                times.append(latest_ms + backdating.watermarks_ms)
         return max(times)

@@ -1,9 +1,9 @@
 """Coordinates one task's event time: what it may process, what it reports, and what it waits for.
 
-Stream time is the task's watermark, and marks are the records that pass it to downstream tasks.
+Watermarks pass the task's stream time on to downstream tasks.
 
 The worker tells it what the client has seen, and calls `follow` and `check` as time passes. It moves
-stream time, writes marks, and says when a commit is due. `Inputs` decides which input goes on.
+stream time, writes watermarks, and says when a commit is due. `Inputs` decides which input goes on.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from .hindrances import Hindrances
 from .idleness import Idleness
 from .inputs import Inputs
 from .join_time import JoinHold, JoinTime
-from .joint_marks import JointMarks
-from .mark_writer import MarkOutput, MarkWriter
-from .marks import mark_in, numbers_in, time_in
+from .joint_watermarks import JointWatermarks
 from .merged_input import MergedInput
 from .plan import Plan, Saved, TaskName
 from .producer_watch import ProducerWatch
 from .stream_time import InputClock, StreamTime
 from .upstream import Upstream
 from .waits import Alert, StuckTime
+from .watermark_writer import WatermarkOutput, WatermarkWriter
+from .watermarks import numbers_in, time_in, watermark_in
 from .writer_commits import WriterCommits
 
-RECORDS_PER_MARK: Final = 1_000
+RECORDS_PER_WATERMARK: Final = 1_000
 DELAY_STEP_MS: Final = 250
 """A commit rounds delays down to this. `Timing.wake_s` covers the rest."""
 
@@ -67,7 +67,7 @@ NOTHING_DUE: Final = Due(None, ())
 
 
 class TaskProgress:
-    """The tracker that advances one task's stream time, and reports it in marks and commits."""
+    """The tracker that advances one task's stream time, and reports it in watermarks and commits."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class TaskProgress:
         *,
         buffers: Inputs,
         steps: Steps,
-        output: MarkOutput,
+        output: WatermarkOutput,
         next_offsets: dict[str, int],
     ) -> None:
         """`next_offsets`: the task's own, by topic. They are moved past trailing markers."""
@@ -103,7 +103,7 @@ class TaskProgress:
             for topic in plan.streams
         }
         self._silent_at_start = {topic for topic in self._clocks if self.inputs[topic].was_silent}
-        self.time = self._stream_time(saved) if plan.follows_marks or self._clocks else None
+        self.time = self._stream_time(saved) if plan.follows_watermarks or self._clocks else None
         """None if the timestamps of its records show how far all its input is."""
         self._watches = {
             topic: ProducerWatch(buffers[topic], plan.timing, plan.reach_ms, steps.wall_clock)
@@ -121,7 +121,7 @@ class TaskProgress:
             hold = saved.join_hold and JoinHold(*saved.join_hold)
             self._join_time = JoinTime(self.time, hold, plan.timing.join_wait_s)
             self._set_join_time(saved)
-        self.marks = MarkWriter(
+        self.watermarks = WatermarkWriter(
             plan, saved, upstream, self.time, self.inputs, output, steps.time_of_topic
         )
         self.idleness = Idleness(plan.idle_close, self.inputs, upstream)
@@ -135,7 +135,7 @@ class TaskProgress:
         """Whether its time stands still, because a job holds it."""
         self.awaits_earlier_input = False
         """Whether a step waits until all input that was written before some of its records is processed."""
-        self.defers_marks = False
+        self.defers_watermarks = False
         self.committed_s = inf
         """The results of its last commit were in their topics by this time."""
         self.alerts: list[Alert] = []
@@ -150,16 +150,16 @@ class TaskProgress:
         self._was_expecting = False
         self._reported = saved.is_idle, tuple(saved.silent)
         self._finished_s = -inf
-        self._next_mark_count = 0
-        self._marked_ms = -1
-        """The latest time in a mark that `streams_needed_by` has seen."""
+        self._next_watermark_count = 0
+        self._watermark_ms = -1
+        """The latest time in a watermark that `streams_needed_by` has seen."""
         self._expect_next_offsets()
 
     def _stream_time(self, saved: Saved) -> StreamTime:
         plan = self._plan
         return StreamTime(
             saved.stream_time_ms,
-            self.upstream.writers if plan.follows_marks else {},
+            self.upstream.writers if plan.follows_watermarks else {},
             self._clocks,
             self._processed_at,
             self._passable_at,
@@ -196,18 +196,18 @@ class TaskProgress:
         for topic, progress in self.inputs.items():
             progress.received_offset = self._next_offsets.get(topic, 0)
 
-    def defer_marks(self) -> None:
-        """Write no marks until `start_marks`.
+    def defer_watermarks(self) -> None:
+        """Write no watermarks until `start_watermarks`.
 
         If the worker died before a commit has named its producer, nobody could end a transaction
-        with marks, and it would hold up all their readers.
+        with watermarks, and it would hold up all their readers.
         """
-        self.defers_marks = bool(self.marks.sent)
+        self.defers_watermarks = bool(self.watermarks.sent)
 
-    def start_marks(self) -> None:
-        """Allow marks again, now that a commit has named the task's producer."""
-        self.needs_commit |= self.defers_marks
-        self.defers_marks = False
+    def start_watermarks(self) -> None:
+        """Allow watermarks again, now that a commit has named the task's producer."""
+        self.needs_commit |= self.defers_watermarks
+        self.defers_watermarks = False
 
     # What the client says
 
@@ -300,7 +300,10 @@ class TaskProgress:
 
         They may differ, because a step may drop records or give them other times.
         """
-        return [self._partition_ms(topic), *[sent.time_ms for sent in self.marks.sent.values()]]
+        return [
+            self._partition_ms(topic),
+            *[sent.time_ms for sent in self.watermarks.sent.values()],
+        ]
 
     @property
     def expects_loop_records(self) -> bool:
@@ -342,9 +345,9 @@ class TaskProgress:
 
     def next_input_ms(self, topic: str) -> int | None:
         """The time of the next record that its next commit may write to a topic, if that is plain."""
-        if topic not in self._plan.plain_writes or topic in self.marks.retimed:
+        if topic not in self._plan.plain_writes or topic in self.watermarks.retimed:
             return None
-        if topic in self.marks.call_holds:
+        if topic in self.watermarks.call_holds:
             return None
         [only] = self._buffers.topics
         if self._first_taken is not None:
@@ -367,7 +370,7 @@ class TaskProgress:
         if self.time is not None:
             self._maybe_hold_joins()
             self._move_to(self.time.advance())
-            self.needs_commit |= self.marks.are_loops_outdated
+            self.needs_commit |= self.watermarks.are_loops_outdated
         self.needs_commit |= self._buffers.end_empty_loads()
         if self._has_loop:
             was_expecting = self._was_expecting
@@ -380,7 +383,7 @@ class TaskProgress:
 
     def _silence(self) -> tuple[bool, tuple[str, ...]]:
         """Whether the task is idle; and if not, which of its inputs are silent."""
-        if self.marks.is_idle:
+        if self.watermarks.is_idle:
             return True, ()
         return False, tuple(
             [topic for topic, progress in self._external.items() if progress.is_silent]
@@ -397,7 +400,7 @@ class TaskProgress:
             is_draining: a rebuild asks the task to finish.
             has_open_calls: records wait for calls, and may still open windows that `idle_close` closes.
         """
-        self.needs_commit |= bool(self.marks.understated)
+        self.needs_commit |= bool(self.watermarks.understated)
         self.alerts += self.hindrances.check(now_s)
         if not may_idle:
             return NOTHING_DUE
@@ -455,7 +458,7 @@ class TaskProgress:
             self.needs_commit = True
         elif now_s - self._finished_s >= self._plan.timing.repeat_s:
             self._finished_s = now_s
-            self.needs_commit |= self.marks.repeat()
+            self.needs_commit |= self.watermarks.repeat()
 
     def tables_needed_by(self, topic: str, messages: Sequence[Any]) -> Collection[str]:
         """The inputs whose rows new records from a repartition topic may be joined with.
@@ -475,16 +478,16 @@ class TaskProgress:
     def streams_needed_by(self, topic: str, messages: Sequence[Any]) -> Collection[str]:
         """The inputs whose unread records would be late after these messages of a repartition topic.
 
-        Repeated marks and the topics of loops need none, or a rebuild might never finish.
+        Repeated watermarks and the topics of loops need none, or a rebuild might never finish.
         """
         plan = self._plan
         new = self.inputs[topic].only_new(messages)
         if topic not in plan.reads or topic in plan.tables or plan.reads[topic].is_in_loop:
             return ()
-        times = [mark_in(message).latest_ms for message in new if message.key() is None]
-        before_ms = self._marked_ms
-        self._marked_ms = max([self._marked_ms, *times])
-        moves_time = len(times) < len(new) or self._marked_ms > before_ms
+        times = [watermark_in(message).latest_ms for message in new if message.key() is None]
+        before_ms = self._watermark_ms
+        self._watermark_ms = max([self._watermark_ms, *times])
+        moves_time = len(times) < len(new) or self._watermark_ms > before_ms
         # The records of these streams may need newer rows of the task's tables.
         direct = set(self._external)
         return direct if moves_time and direct.difference(plan.tables) else ()
@@ -494,7 +497,7 @@ class TaskProgress:
     def time_functions(self, topic: str) -> dict[str, Any]:
         """How the generated code for a topic moves stream time."""
         time = self.time
-        moved = partial(self._apply_mark, topic)
+        moved = partial(self._apply_watermark, topic)
         if time is None:
             return {
                 "leads": True,
@@ -508,14 +511,14 @@ class TaskProgress:
             "time_in": time_in,
         }
 
-    def _apply_mark(self, topic: str, mark: Any, now_ms: int) -> int:
-        """Apply a mark that the task processes, and return the new stream time."""
+    def _apply_watermark(self, topic: str, watermark: Any, now_ms: int) -> int:
+        """Apply a watermark that the task processes, and return the new stream time."""
         writers = self.upstream.writers[topic]
         passed = writers.passed
-        writers.note(mark)
+        writers.note(watermark)
         if writers.passed != passed:
             self.hindrances.note_passed(topic, passed, writers.passed, self.taken_s)
-        return now_ms if self.time is None else max(now_ms, self.time.follow_marks())
+        return now_ms if self.time is None else max(now_ms, self.time.follow_watermarks())
 
     def begin_batch(self, topic: str, messages: Sequence[Any]) -> None:
         """Prepare for messages that have been taken from an input."""
@@ -538,8 +541,8 @@ class TaskProgress:
 
     def end_batch(self, topic: str) -> bool:
         """Note that the batch is processed; return whether that has moved time once more."""
-        if self.marks.progress_topics:
-            self.marks.note_batch(
+        if self.watermarks.progress_topics:
+            self.watermarks.note_batch(
                 self._buffers[topic].believed_last_ms, self._buffers[topic].time_of
             )
         if watch := self._watches.get(topic):
@@ -582,7 +585,7 @@ class TaskProgress:
 
     def advance_step_to(self, step: Any, time_ms: int) -> None:
         """Like `advance_to`, for the time that a step goes by."""
-        if not (clocks := self.marks.clocks_of(step)):
+        if not (clocks := self.watermarks.clocks_of(step)):
             self.advance_to(time_ms)
         for clock in clocks:
             if clock.now_ms < time_ms:
@@ -599,37 +602,39 @@ class TaskProgress:
 
     def begin_commit(self, now_s: float) -> None:
         """Prepare a commit, before the task's steps are flushed."""
-        self.marks.now_s = now_s
+        self.watermarks.now_s = now_s
         for topic in self.inputs:
             self._skip_markers(topic)
 
-    def maybe_mark_early(self, record_count: int) -> None:
-        """Write marks within a transaction, if enough records have passed since the last ones.
+    def maybe_write_watermarks_early(self, record_count: int) -> None:
+        """Write watermarks within a transaction, if enough records have passed since the last ones.
 
         The task must hold nothing back. `record_count` is how many records it has processed in all.
 
-        Without marks in between, readers would have to hold a backlog's whole transaction.
+        Without watermarks in between, readers would have to hold a backlog's whole transaction.
         """
         plan = self._plan
-        if record_count >= self._next_mark_count and not (plan.reads or self.inputs.is_drained):
+        if record_count >= self._next_watermark_count and not (
+            plan.reads or self.inputs.is_drained
+        ):
             readers = sum(plan.partition_counts[written.name] for written in plan.writes)
-            self._next_mark_count = record_count + readers * RECORDS_PER_MARK
-            self.write_marks()
+            self._next_watermark_count = record_count + readers * RECORDS_PER_WATERMARK
+            self.write_watermarks()
 
-    def write_marks(self, joint: JointMarks | None = None) -> None:
-        """Write the marks, unless they are deferred. They must follow the task's results."""
-        if not self.defers_marks:
-            self.marks.write(self._steps.stream_time_ms, self._steps.is_holding, joint)
+    def write_watermarks(self, joint: JointWatermarks | None = None) -> None:
+        """Write the watermarks, unless they are deferred. They must follow the task's results."""
+        if not self.defers_watermarks:
+            self.watermarks.write(self._steps.stream_time_ms, self._steps.is_holding, joint)
 
     def position_fields(self) -> dict[str, Any]:
         """What a commit keeps; see `Saved`."""
         time = self.time
         now_ms = self._steps.stream_time_ms
-        is_idle, silent = self._reported if self.defers_marks else self._silence()
+        is_idle, silent = self._reported if self.defers_watermarks else self._silence()
         join_hold = None
         if self._join_time is not None:
             join_hold = self._join_time.hold_after_commit(
-                now_ms, self._steps.wall_clock(), self.marks.now_s
+                now_ms, self._steps.wall_clock(), self.watermarks.now_s
             )
         return {
             "seen_ms": -1 if time is None else time.unreached_ms,
@@ -642,7 +647,7 @@ class TaskProgress:
             },
             "delays_ms": self._delays_ms(),
             "join_hold": join_hold,
-            "sent": {topic: sent.time_ms for topic, sent in self.marks.sent.items()},
+            "sent": {topic: sent.time_ms for topic, sent in self.watermarks.sent.items()},
             "is_idle": is_idle,
             "silent": silent,
             "stopped": self.stopped,

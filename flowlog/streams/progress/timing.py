@@ -44,7 +44,7 @@ class Timing:
     check_s: float = 0.2
     """How often a task looks at the clock."""
     repeat_s: float = 3.0
-    """A task that has finished for a rebuild repeats its marks, for readers that have moved. It does
+    """A task that has finished for a rebuild repeats its watermarks, for readers that have moved. It does
     so rarely, because a rebuild switches only while nothing is in flight."""
     patience_s: float = 30.0
     """A wait that lasts this long is logged."""

@@ -1,6 +1,6 @@
 """Tracks how far the upstream tasks are, which write the repartition topics that a task reads.
 
-It learns that from their watermark records (marks) and their committed offsets.
+It learns that from their watermarks and their committed offsets.
 """
 
 from __future__ import annotations
@@ -9,15 +9,15 @@ from base64 import b64decode, b64encode
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from .marks import BUSY, mark_in, numbers_in
 from .plan import Plan, Saved
 from .waits import Reason, Wait
+from .watermarks import BUSY, numbers_in, watermark_in
 from .writer_commits import WriterCommits
 from .writers import Writers
 
 
 class Upstream:
-    """The marks and the commits of a task's upstream writers, by topic."""
+    """The watermarks and the commits of a task's upstream writers, by topic."""
 
     def __init__(self, plan: Plan, saved: Saved, commits: Mapping[str, WriterCommits]) -> None:
         self._plan = plan
@@ -25,14 +25,14 @@ class Upstream:
         self.writers = {
             name: Writers(len(read.writers), read.absent) for name, read in plan.reads.items()
         }
-        """According to the marks that the task has processed."""
+        """According to the watermarks that the task has processed."""
         for name, writers in self.writers.items():
             if name in saved.writers:
                 writers.restore_times(b64decode(saved.writers[name]), saved.stream_time_ms)
-            elif saved.is_idle and not plan.follows_marks:
+            elif saved.is_idle and not plan.follows_watermarks:
                 writers.restore_idle()
-        self._marked_ms: dict[str, tuple[int, int]] = {}
-        """By topic: the latest time in any mark that was received, and that in the last busy one."""
+        self._watermark_ms: dict[str, tuple[int, int]] = {}
+        """By topic: the latest time in any watermark that was received, and that in the last busy one."""
 
     def have_input(self, besides: Collection[str] = ()) -> bool:
         """Whether the input of any writer is not silent, except for the writers of these topics."""
@@ -45,18 +45,18 @@ class Upstream:
         return self.writers[topic].has_holding or self.writers[topic].has_busy
 
     def is_news(self, topic: str, messages: Sequence[Any]) -> bool:
-        """Whether received messages have a record, or a mark that shows one for another partition."""
+        """Whether received messages have a record, or a watermark that shows one for another partition."""
         if topic not in self.writers or messages[0].key() is not None:
             return True
-        before = greatest_ms, busy_ms = self._marked_ms.get(topic, (-1, -1))
+        before = greatest_ms, busy_ms = self._watermark_ms.get(topic, (-1, -1))
         for message in messages:
             if message.key() is not None:
                 return True
-            mark = mark_in(message)
-            greatest_ms = max(greatest_ms, mark.latest_ms)
-            busy_ms = mark.latest_ms if mark.state == BUSY else busy_ms
-        self._marked_ms[topic] = greatest_ms, busy_ms
-        return self._marked_ms[topic] != before
+            watermark = watermark_in(message)
+            greatest_ms = max(greatest_ms, watermark.latest_ms)
+            busy_ms = watermark.latest_ms if watermark.state == BUSY else busy_ms
+        self._watermark_ms[topic] = greatest_ms, busy_ms
+        return self._watermark_ms[topic] != before
 
     def wait_for(self, reason: Reason, topic: str, numbers: Iterable[int] | int) -> Wait:
         """The wait for these writers; `numbers` may also be a bit for each."""

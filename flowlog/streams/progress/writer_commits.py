@@ -1,8 +1,8 @@
 """Tracks up to what moment the tasks that write a repartition topic have committed their input.
 
-A reader needs that to order records by time, beside the writers' watermark records (marks).
+A reader needs that to order records by time, beside the writers' watermarks.
 
-Marks cannot tell that: a writer that sends none may have no input, or may be slow, frozen or dead. Its
+Watermarks cannot tell that: a writer that sends none may have no input, or may be slow, frozen or dead. Its
 committed offsets and the end offsets of its input tell the two apart, and hold whatever the workers do.
 The readers on one worker share this object, and `UpstreamWatch` keeps it current.
 
@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from .marks import EVERYTHING, numbers_in
+from .watermarks import EVERYTHING, numbers_in
 
 COMMITS_MAX: Final = 64
 """Of one writer. Beyond this, every other one of the older half is dropped."""
@@ -46,7 +46,7 @@ _NO_COMMIT: Final = _Commit(-inf, -inf, None, -inf)
 class InFlight(NamedTuple):
     """The writers that may still have records for a reader, a bit for each.
 
-    unknown: those of them whose marks alone say how early these records may be.
+    unknown: those of them whose watermarks alone say how early these records may be.
     next_ms: the records of the others are not earlier than this.
     """
 

@@ -1,9 +1,9 @@
 """Tracks the event time of each upstream task that writes one partition of a repartition topic.
 
-They report it in watermark records, called marks.
+They report it in watermarks.
 
-On a backlog one writer may be hours behind another. A sorted topic has two `Writers`: the marks that
-were received decide the order of its records, and the marks that were processed decide stream time.
+On a backlog one writer may be hours behind another. A sorted topic has two `Writers`: the watermarks that
+were received decide the order of its records, and the watermarks that were processed decide stream time.
 
     state      stream time
     ---------  ------------------------------------------------------------------
@@ -12,7 +12,7 @@ were received decide the order of its records, and the marks that were processed
     FILTERING  waits for the time of the writer's input; otherwise as for IDLE
     IDLE       passes the writer, as far as `WriterCommits` show that it is still idle
 
-A *joint mark* is one mark that stands for several writers.
+A *joint watermark* is one watermark that stands for several writers.
 """
 
 from __future__ import annotations
@@ -24,7 +24,16 @@ from typing import Any, Final
 
 from msgspec import Struct, structs
 
-from .marks import BUSY, EVERYTHING, FILTERING, HOLDING, IDLE, Mark, mark_in, numbers_in
+from .watermarks import (
+    BUSY,
+    EVERYTHING,
+    FILTERING,
+    HOLDING,
+    IDLE,
+    Watermark,
+    numbers_in,
+    watermark_in,
+)
 
 WRITERS_MAX: Final = 2_000
 """As many writers as fit into the metadata of an offset commit, a byte each."""
@@ -40,10 +49,11 @@ class Writer(Struct, eq=False, gc=False):
     """The event time and state of one upstream task, or of several for which they are the same.
 
     members: a bit for each.
-    time_ms: its greatest stream time; at least that after a joint mark.
+    time_ms: its greatest stream time; at least that after a joint watermark.
     processed_ms: the time up to which it has processed its input.
-    noted_offset: that of the last mark that was applied.
-    marked_ms: the time in that mark. After a restart, `time_ms` is at least the reader's stream time.
+    noted_offset: that of the last watermark that was applied.
+    watermark_ms: the time in that watermark. After a restart, `time_ms` is at least the reader's stream
+        time.
     """
 
     members: int
@@ -51,7 +61,7 @@ class Writer(Struct, eq=False, gc=False):
     time_ms: int = -1
     processed_ms: int = -1
     noted_offset: int = -1
-    marked_ms: int = -1
+    watermark_ms: int = -1
 
     @property
     def limit_ms(self) -> int:
@@ -62,13 +72,13 @@ class Writer(Struct, eq=False, gc=False):
 
 
 class Writers:
-    """The event times of the tasks that write a repartition topic, by their numbers in the marks.
+    """The event times of the tasks that write a repartition topic, by their numbers in the watermarks.
 
-    Those that share a joint mark share a row.
+    Those that share a joint watermark share a row.
     """
 
     def __init__(self, count: int, absent: Collection[int] = ()) -> None:
-        """`absent`: numbers that no task has now. They are idle, whatever their last marks say."""
+        """`absent`: numbers that no task has now. They are idle, whatever their last watermarks say."""
         self.count = count
         self.absent = absent
         self.latest_ms = -1
@@ -116,9 +126,9 @@ class Writers:
         """The time of each row of writers, and whether they are silent."""
         for row in self.rows:
             if row.state == FILTERING:
-                yield max(row.marked_ms, row.processed_ms), False
+                yield max(row.watermark_ms, row.processed_ms), False
             elif row.members & ~self._absent:
-                yield row.marked_ms, row.state == IDLE
+                yield row.watermark_ms, row.state == IDLE
 
     def slowest(self) -> int | None:
         """The number of a writer that has the least limit; None if all are idle."""
@@ -145,32 +155,33 @@ class Writers:
         self.rows += split_off
         return selected
 
-    def note(self, message: Any) -> Mark:
-        """Apply a mark, and return it.
+    def note(self, message: Any) -> Watermark:
+        """Apply a watermark, and return it.
 
-        A sorted topic's marks come by time, so a writer's next mark may have overtaken a joint one.
+        A sorted topic's watermarks come by time, so a writer's next watermark may have overtaken a
+        joint one.
         """
-        mark = mark_in(message)
+        watermark = watermark_in(message)
         offset = message.offset()
         processed_ms = message.timestamp()[1]
-        self.latest_ms = max(self.latest_ms, mark.latest_ms)
+        self.latest_ms = max(self.latest_ms, watermark.latest_ms)
         shared_row: Writer | None = None
-        for row in self._split(mark.writers):
+        for row in self._split(watermark.writers):
             if offset < row.noted_offset or row.members & self._absent:
                 continue
-            if row.time_ms <= mark.time_ms:
+            if row.time_ms <= watermark.time_ms:
                 if shared_row is not None:
                     shared_row.members |= row.members
                     self.rows.remove(row)
                     continue
                 shared_row = row
-                row.time_ms = mark.time_ms
-            row.state = mark.state
+                row.time_ms = watermark.time_ms
+            row.state = watermark.state
             row.processed_ms = processed_ms
             row.noted_offset = offset
-            row.marked_ms = mark.time_ms
+            row.watermark_ms = watermark.time_ms
         self._sum_up()
-        return mark
+        return watermark
 
     # Commits
 
@@ -210,7 +221,7 @@ def _ones(members: int) -> int:
 def _time_code(row: Writer, base_ms: int) -> int:
     """The byte that stands for a writer in a commit.
 
-    A writer that is `FILTERING` is stored as busy. Its next mark corrects that.
+    A writer that is `FILTERING` is stored as busy. Its next watermark corrects that.
     """
     if row.state == IDLE:
         return _IDLE_CODE

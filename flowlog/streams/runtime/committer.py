@@ -17,8 +17,6 @@ and the task reads offsets 10 and 11 again. If the worker dies after `Output.com
 owner restores ada=4 from the changelog, and reads on from offset 12.
 
 With `processing="at_least_once"` the order is the same, but no transaction takes back what was sent.
-
-A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
 """
 
 from __future__ import annotations
@@ -40,7 +38,7 @@ from flowlog.streams.ports import (
     GiveUp,
     MetadataTooLargeError,
 )
-from flowlog.streams.progress.joint_marks import JointMarks
+from flowlog.streams.progress.joint_watermarks import JointWatermarks
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.stored.positions import TaskPosition, encode_position
@@ -48,10 +46,10 @@ from flowlog.streams.topology.topology import TaskId
 
 from .commit_check import CommitCheck, commits_ahead
 from .intake import Intake
-from .mark_readers import MarkReaders
 from .session_context import SessionContext
 from .step_runner import StepRunner
 from .watchdog import BatchEndedError
+from .watermark_readers import WatermarkReaders
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -76,7 +74,7 @@ class Committer:
         """Called when the group has accepted offsets, so the tasks were this worker's at that time."""
         self.last_commit_s = -inf
         self.has_new_tasks = False
-        self.mark_readers = MarkReaders(context)
+        self.watermark_readers = WatermarkReaders(context)
         self._context = context
         self._tasks = tasks
         self._intake = intake
@@ -85,7 +83,7 @@ class Committer:
         self._next_store_flush_s = 0.0
 
     def maybe_announce(self) -> None:
-        """Commit the new tasks' positions, then their first marks, before there is work to lose."""
+        """Commit the new tasks' positions, then their first watermarks, before there is work to lose."""
         if not self.has_new_tasks:
             return
         self.has_new_tasks = False
@@ -147,8 +145,8 @@ class Committer:
             context.topics.check_before_commit()
         give_up = self._patience(started_s, is_releasing=bool(released))
         self._check.maybe_check(self._tasks.running.values(), give_up)
-        marks = JointMarks()
-        joint = marks if self.mark_readers.take_joint_marks else None
+        watermarks = JointWatermarks()
+        joint = watermarks if self.watermark_readers.take_joint_watermarks else None
         tasks = [
             task
             for task in tasks
@@ -159,7 +157,7 @@ class Committer:
         context.guard.check_commit()
         for task in tasks:  # All steps have run, so no transaction waits for them.
             self._steps.send(task)
-        self._steps.send_marks(marks)
+        self._steps.send_watermarks(watermarks)
         if needs_counts and context.output.transactional_id:  # The producer gets ready meanwhile.
             context.topics.check_before_commit()
         positions = {task: self._position(task, task.id in released) for task in tasks}
@@ -176,7 +174,7 @@ class Committer:
         for task, position in positions.items():
             task.written(position, committed_s)
             if task.id not in released:
-                task.progress.start_marks()
+                task.progress.start_watermarks()
         self.last_commit_s = context.clock.monotonic_s()
         self._tasks.counters.note_commit(self.last_commit_s - started_s)
         if offsets:
@@ -244,7 +242,7 @@ class Committer:
     def _flush(
         self,
         task: Task,
-        joint: JointMarks | None,
+        joint: JointWatermarks | None,
         started_s: float,
         is_released: bool,
         end_s: float,

@@ -45,7 +45,7 @@ def inherit(
             continue
         if not has_own_time:
             task.progress.advance_to(old.stream_time_ms)
-        for name, sent in task.progress.marks.sent.items():
+        for name, sent in task.progress.watermarks.sent.items():
             readers = topology.sub_topology_of(name).sources
             if any(source.topic.name == name and source.node in topology.off for source in readers):
                 sent.time_ms = max(sent.time_ms, old.sent.get(topology.topic_in(live, name), -1))
@@ -69,7 +69,7 @@ def skip_expired_time(
         return
     for live_position in live_positions.values():
         take_stream_time(task, live_position)
-        for name, sent in progress.marks.sent.items():
+        for name, sent in progress.watermarks.sent.items():
             sent.time_ms = max(
                 sent.time_ms, live_position.sent.get(topology.topic_in(live, name), -1)
             )

@@ -170,7 +170,7 @@ class Intake:
         """The worker is slower than its input: pause the partitions that have enough work.
 
         The client has one queue for all partitions. Behind a slow task's backlog, the records and
-        marks of other tasks would wait for minutes.
+        watermarks of other tasks would wait for minutes.
         """
         busy = [task for task in self._tasks.running.values() if any(task.inputs.topics)]
         for task in busy:

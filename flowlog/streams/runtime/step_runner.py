@@ -2,9 +2,6 @@
 
 It sizes the batches (`Pace`), lets the `Watchdog` look between two calls, decides when results may open
 a transaction before the commit, and goes on with the tasks whose async calls have ended.
-
-A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
-A *joint mark* is one mark that stands for several writers.
 """
 
 from __future__ import annotations
@@ -14,7 +11,7 @@ from contextlib import contextmanager
 from math import inf
 from typing import Final
 
-from flowlog.streams.progress.joint_marks import JointMarks
+from flowlog.streams.progress.joint_watermarks import JointWatermarks
 from flowlog.streams.queries.in_step import THIS_THREAD
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.steps.lifecycle import RUNNING
@@ -179,16 +176,16 @@ class StepRunner:
             and self._clock.monotonic_s() >= self._sends_early_s
         ):
             if self._output.transactional_id and not task.sub_topology.stages:
-                task.progress.maybe_mark_early(task.record_count)
+                task.progress.maybe_write_watermarks_early(task.record_count)
             self.send(task)
 
     def send(self, task: Task) -> None:
         """Send all of a task's results."""
         task.outputs.drain(self._outlet)
 
-    def send_marks(self, marks: JointMarks) -> None:
-        """Send joint marks. Call it after the results of all their writers are sent."""
-        for topic, row in marks.rows():
+    def send_watermarks(self, watermarks: JointWatermarks) -> None:
+        """Send joint watermarks. Call it after the results of all their writers are sent."""
+        for topic, row in watermarks.rows():
             for partition in range(self._partition_counts[topic]):
                 for error, _ in self._output.send(topic, [row], partition):
                     raise error

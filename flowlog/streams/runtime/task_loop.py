@@ -115,7 +115,7 @@ class TaskLoop:
     def _has_records(self, batch: tuple[TopicPart, Sequence[Any]]) -> bool:
         """Whether a partition's messages include records.
 
-        Marks do not count: those that report a silence would keep the worker busy for as long again.
+        Watermarks do not count: those that report a silence would keep the worker busy for as long again.
         """
         (topic, _), messages = batch
         return topic not in self._repartitions or any(
@@ -196,7 +196,7 @@ class TaskLoop:
                 # Records that are not committed could cancel the timers.
                 task.wall_timers.may_be_due = False
         if not self.pacing.in_lockstep:
-            self._committer.mark_readers.maybe_check(tasks, now_s)
+            self._committer.watermark_readers.maybe_check(tasks, now_s)
             self._context.formats.announce(tasks)
         if not self._is_lingering:
             self._intake.ask_leaders(self._clock.monotonic_s())

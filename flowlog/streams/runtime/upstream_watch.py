@@ -141,7 +141,7 @@ class UpstreamWatch:
     ) -> None:
         progress = task.progress
         offsets = task.committed_offsets
-        if topic in progress.marks.backfilled or _owes_records(task.committed_position, topic):
+        if topic in progress.watermarks.backfilled or _owes_records(task.committed_position, topic):
             return
         complete_s = passable_s = inf
         for name in writer.inputs:

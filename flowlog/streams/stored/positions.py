@@ -8,7 +8,7 @@ channels are abbreviated first, because one task has the stores of all gathered 
 
 A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table. A *routed topic*
 carries an input's records to the tasks that have their keys after `flowlog app repartition`, and the
-*placement* says how the state is partitioned then. A *joint mark* is one record that reports the event
+*placement* says how the state is partitioned then. A *joint watermark* is one record that reports the event
 time of several tasks.
 """
 
@@ -269,7 +269,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     clock_ms: where the clock of its views stands still; 0 while it runs. See `jobs.clock`.
     is_idle: its input is silent, so downstream tasks do not wait for it.
     silent: those of its inputs that are silent, unless it is idle.
-    reads_joint_marks: the task has repartition topics, and its worker understands a joint mark.
+    reads_joint_watermarks: the task has repartition topics, and its worker understands a joint watermark.
     passes_origins: the task has an aggregate, and its worker writes `command_records.ORIGIN`.
     has_event_ids, awaits_outboxes: only in the task of an aggregate; see `jobs.outboxes`.
     event_readers: the same, if it writes outboxes; see `analysis/event_readers.py`.
@@ -330,7 +330,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     clock_ms: int = msgspec.field(default=0, name="cl")
     is_idle: bool = msgspec.field(default=False, name="z")
     silent: tuple[str, ...] = msgspec.field(default=(), name="sl")
-    reads_joint_marks: bool = msgspec.field(default=False, name="jm")
+    reads_joint_watermarks: bool = msgspec.field(default=False, name="jm")
     passes_origins: bool = msgspec.field(default=False, name="po")
     has_event_ids: bool = msgspec.field(default=False, name="ei")
     awaits_outboxes: bool = msgspec.field(default=False, name="ao")

@@ -1,7 +1,6 @@
 """What an app compiles to: sub-topologies, each with the topics, steps, stores of its tasks.
 
-A *placement* says how the app's state is partitioned, and changes with `flowlog app repartition`. A
-*mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
+A *placement* says how the app's state is partitioned, and changes with `flowlog app repartition`.
 """
 
 from __future__ import annotations
@@ -105,7 +104,7 @@ class Stage:
 class Source:
     """A topic that a sub-topology reads, and the segment that runs on its messages.
 
-    is_repartition: written by this app only, trimmed after commits, with time marks in it.
+    is_repartition: written by this app only, trimmed after commits, with watermarks in it.
     is_one_by_one: finish each message before the next, which may read state that it changed.
     is_looked_up: its records update a table that other steps look values up in.
     moves_time: false for the rows of a table beside a stream.
@@ -549,7 +548,7 @@ class Topology:
         return {*own, *(topic for writer in writers for topic in writer.topics)}
 
     def writer_tasks(self, topic: str, partition_counts: Mapping[str, int]) -> list[TaskId]:
-        """The tasks that write a repartition topic, in the order of their numbers in its marks.
+        """The tasks that write a repartition topic, in the order of their numbers in its watermarks.
 
         Those of patterns come last, at the places of their matches, with `NO_TASK` in the gaps.
         """
@@ -579,7 +578,7 @@ class Topology:
         return streams <= 1 and not self.needs_marks(sub_topology, partition_counts)
 
     def needs_marks(self, sub_topology: SubTopology, partition_counts: Mapping[str, int]) -> bool:
-        """Whether its stream time must follow marks, because records may arrive reordered, or filtered for an outbox."""
+        """Whether its stream time follows watermarks: records may arrive reordered, or filtered for an outbox."""
         for topic in (
             source.topic.name for source in sub_topology.sources if source.is_repartition
         ):

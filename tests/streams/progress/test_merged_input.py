@@ -17,13 +17,13 @@ from flowlog.records.native import codec
 from flowlog.records.record import Record
 from flowlog.streams.progress import merged_input
 from flowlog.streams.progress.inputs import Inputs, InputTopic
-from flowlog.streams.progress.marks import (
+from flowlog.streams.progress.merged_input import MergedInput
+from flowlog.streams.progress.watermarks import (
     BUSY,
     IDLE,
-    pack_mark,
+    pack_watermark,
     signature,
 )
-from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.writer_commits import WriterCommits
 from flowlog.streams.progress.writers import Writers
 from flowlog.streams.transports.memory.log import Message
@@ -42,8 +42,8 @@ class Log:
         value = f"{writer}:{len(self.messages)}".encode()
         self._append((b"k", value + signature(writer), time_ms, None, None))
 
-    def mark(self, writer: int, time_ms: int, state: int = BUSY) -> None:
-        self._append((None, pack_mark(writer, time_ms, state), time_ms, None, None))
+    def watermark(self, writer: int, time_ms: int, state: int = BUSY) -> None:
+        self._append((None, pack_watermark(writer, time_ms, state), time_ms, None, None))
 
     def _append(self, row: tuple[bytes | None, bytes, int, None, None]) -> None:
         self.messages.append(Message(TOPIC, 0, len(self.messages), row))
@@ -88,12 +88,12 @@ def test_a_record_waits_until_nothing_earlier_is_on_its_way() -> None:
     fetch(inputs, "customers", [], 9)
     log.record(0, 4)
     log.record(0, 6)
-    log.mark(0, 6)
+    log.watermark(0, 6)
     fetch(inputs, TOPIC, log.read(), 1)
     assert inputs.take(9) is None
     assert inputs.is_waiting, "the other writer may have something earlier"
     log.record(1, 3)
-    log.mark(1, 5)
+    log.watermark(1, 5)
     fetch(inputs, TOPIC, log.read(3), 2)
     assert [m.timestamp()[1] for m in take_all(inputs)] == [3, 4, 5, 5]
     assert (inputs.is_waiting, topic.awaited_writers >> 1) == (True, 1)
@@ -143,7 +143,7 @@ def test_what_is_done_is_not_done_again_after_a_restart(
     log = Log()
     for writer, time_ms in sent:
         if rng.random() < 0.3:
-            log.mark(writer, time_ms)
+            log.watermark(writer, time_ms)
         log.record(writer, time_ms)
     found, done, read_to = merged(3), [], 0
     while read_to < len(log.messages) or found:
@@ -166,10 +166,10 @@ def test_what_is_done_is_not_done_again_after_a_restart(
         assert all(earlier < later for earlier, later in pairwise(own))
 
 
-def test_clearing_forgets_the_marks_that_were_not_processed() -> None:
+def test_clearing_forgets_the_watermarks_that_were_not_processed() -> None:
     log, topic = Log(), merged(1)
     log.record(0, 4)
-    log.mark(0, 4)
+    log.watermark(0, 4)
     topic.add(log.read())
     topic.clear()
     assert (len(topic), topic.next_offset, topic.until_ms(0.0)) == (0, 0, -1)
@@ -179,7 +179,7 @@ def test_a_turn_ends_at_a_time_or_a_limit_but_takes_one_message() -> None:
     log, topic = Log(), merged(1)
     for time_ms in range(9):
         log.record(0, time_ms)
-    log.mark(0, 6)
+    log.watermark(0, 6)
     topic.progress.is_at_end = True
     topic.add(log.read())
     for end_ms, limit, last_ms in (0, 9, 0), (3, 9, 2), (9, 2, 4):
@@ -194,16 +194,16 @@ def test_a_turn_ends_at_a_time_or_a_limit_but_takes_one_message() -> None:
             "",
             False,
         )
-    assert topic.take(9)[-1].key() is None, "a mark follows the records of its writer"
+    assert topic.take(9)[-1].key() is None, "a watermark follows the records of its writer"
 
 
 def live(other_state: int = BUSY) -> tuple[Log, MergedInput, Inputs]:
-    """Writer 0 has committed a record, which came at second 1, after the last mark of writer 1."""
+    """Writer 0 has committed a record, which came at second 1, after the last watermark of writer 1."""
     log, topic = Log(), merged(2)
     inputs = Inputs([topic], 0.05)
-    log.mark(1, 1, other_state)
+    log.watermark(1, 1, other_state)
     log.record(0, 9)
-    log.mark(0, 9)
+    log.watermark(0, 9)
     fetch(inputs, TOPIC, log.read(), 1)
     topic.commits.note(0, since_s=1, complete_s=99, next_ms=None)
     return log, topic, inputs
@@ -219,7 +219,7 @@ def test_a_live_record_waits_for_a_writer_with_earlier_input_however_long_it_tak
         fetch(inputs, TOPIC, [], now_s)
         assert records(take_all(inputs)) == []
     log.record(1, 5)
-    log.mark(1, 5)
+    log.watermark(1, 5)
     topic.commits.note(1, since_s=86_401, complete_s=86_401, next_ms=None)
     assert records(take_all(inputs)) == [], "its commit is known, but not fetched"
     fetch(inputs, TOPIC, log.read(3), 86_402)
@@ -247,7 +247,7 @@ def test_a_writer_whose_times_stay_behind_delays_the_others_only_for_a_commit() 
     log, topic, inputs = live()
     for now_s, taken in (1.1, ["1:3"]), (1.2, ["1:5", "0:1"]):
         log.record(1, 2)
-        log.mark(1, 2)
+        log.watermark(1, 2)
         topic.commits.note(1, since_s=now_s - 0.01, complete_s=now_s - 0.1, next_ms=None)
         fetch(inputs, TOPIC, log.read()[-2:], now_s)
         assert records(take_all(inputs)) == taken
@@ -258,7 +258,7 @@ def test_messages_of_the_native_codec_are_ordered_like_any_others(seed: int) -> 
     chance, log, writer = random.Random(seed), Log(), 0
     for _ in range(300):
         writer = chance.randrange(3) if chance.random() < 0.2 else writer
-        chance.choices([log.record, log.mark], [9, 1])[0](writer, chance.randrange(1, 1_000))
+        chance.choices([log.record, log.watermark], [9, 1])[0](writer, chance.randrange(1, 1_000))
     plain, native = log.read(), []
     batch = build_batch([Record(m.key(), m.value(), (), m.timestamp()[1]) for m in plain])
     codec.read_messages(batch, batch[HEADER_BYTES:], TOPIC, 0, 0, native)
@@ -279,11 +279,11 @@ def test_the_native_buffer_sorts_like_the_one_in_python() -> None:
     fuzz_sorted_rows(codec, seed=0, rounds=2_000)
 
 
-def test_on_a_backlog_the_marks_alone_release_records() -> None:
+def test_on_a_backlog_the_watermarks_alone_release_records() -> None:
     log, inputs = Log(), Inputs([merged(2)])
     log.record(0, 4)
     log.record(0, 9)
-    log.mark(0, 9)
-    log.mark(1, 5)
+    log.watermark(0, 9)
+    log.watermark(1, 5)
     inputs.add(TOPIC, log.read())
     assert records(take_all(inputs)) == ["0:0"]

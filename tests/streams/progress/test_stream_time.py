@@ -9,9 +9,16 @@ from hypothesis import strategies as st
 import flowlog as fl
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.progress.inputs import Inputs, InputTopic
-from flowlog.streams.progress.marks import BUSY, HEADER, IDLE, pack_mark, time_in, with_time
 from flowlog.streams.progress.stream_time import InputClock, StreamTime
 from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.progress.watermarks import (
+    BUSY,
+    HEADER,
+    IDLE,
+    pack_watermark,
+    time_in,
+    with_time,
+)
 from flowlog.streams.progress.writers import WRITERS_MAX, Writers
 from flowlog.streams.topology.analysis.progress import plan_progress
 from flowlog.streams.topology.topology import TaskId
@@ -43,10 +50,10 @@ class Reader:
 
         self.time._last_input_s = 0.0
 
-    def marked(self, writer, time_ms, state=BUSY, topic=TOPIC):
-        row = None, pack_mark(writer, time_ms, state), time_ms, None, None
+    def note_watermark(self, writer, time_ms, state=BUSY, topic=TOPIC):
+        row = None, pack_watermark(writer, time_ms, state), time_ms, None, None
         self.writers[topic].note(Message(topic, 0, 0, row))
-        self.time.follow_marks()
+        self.time.follow_watermarks()
         return self.time.end_batch(self.now_s)
 
     def read(self, topic, time_ms):
@@ -66,10 +73,10 @@ class Reader:
 
 def test_time_is_that_of_the_writer_furthest_behind() -> None:
     time = Reader(3)
-    assert time.marked(0, 100) == -1, "two have not said anything"
-    assert time.marked(1, 50) == -1
-    assert time.marked(2, 70) == 50
-    assert time.marked(1, 90) == 70
+    assert time.note_watermark(0, 100) == -1, "two have not said anything"
+    assert time.note_watermark(1, 50) == -1
+    assert time.note_watermark(2, 70) == 50
+    assert time.note_watermark(1, 90) == 70
     assert (time.checked(86_400), time.time.slowest()) == (70, (TOPIC, 2))
 
 
@@ -83,24 +90,24 @@ def test_time_is_that_of_the_stream_furthest_behind_until_it_is_silent() -> None
 
 def test_an_idle_writer_is_not_waited_for_until_it_has_more() -> None:
     time = Reader(2)
-    time.marked(0, 100)
-    time.marked(1, -1, IDLE)
+    time.note_watermark(0, 100)
+    time.note_watermark(1, -1, IDLE)
     assert time.checked() == 100
-    assert time.marked(1, 40) == 100, "time never goes back"
-    assert time.marked(0, 200) == 100
-    time.marked(0, 200, IDLE)
+    assert time.note_watermark(1, 40) == 100, "time never goes back"
+    assert time.note_watermark(0, 200) == 100
+    time.note_watermark(0, 200, IDLE)
     assert time.checked() == 100
-    time.marked(1, 40, IDLE)
+    time.note_watermark(1, 40, IDLE)
     assert time.checked() == 200, "all idle: the latest counts"
 
 
 def test_an_idle_writer_is_passed_only_once_it_is_known_to_have_no_input() -> None:
     """The task reads a whole burst at once, and the second writer's worker may have died."""
     time = Reader(2)
-    time.marked(1, -1, IDLE)
-    time.marked(0, 900)
+    time.note_watermark(1, -1, IDLE)
+    time.note_watermark(0, 900)
     time.now_s = 86_400
-    assert time.marked(0, 900, IDLE) == -1
+    assert time.note_watermark(0, 900, IDLE) == -1
     assert (time.time.is_settling, time.time.unreached_ms) == (True, 900)
     assert time.checked() == 900
     assert (time.time.is_settling, time.time.unreached_ms) == (False, -1)
@@ -108,9 +115,9 @@ def test_an_idle_writer_is_passed_only_once_it_is_known_to_have_no_input() -> No
 
 def test_of_those_that_are_not_idle_the_one_furthest_behind_counts() -> None:
     time = Reader(3)
-    time.marked(0, -1, IDLE)
-    time.marked(1, 100)
-    time.marked(2, 50)
+    time.note_watermark(0, -1, IDLE)
+    time.note_watermark(1, 100)
+    time.note_watermark(2, 50)
     assert time.checked() == 50
 
 
@@ -118,22 +125,22 @@ def test_of_those_that_are_not_idle_the_one_furthest_behind_counts() -> None:
 def test_after_a_pause_of_all_producers_each_has_the_whole_wait_to_begin(pause_s: int) -> None:
     """An hour of records is written to one partition after the other: none of them is late."""
     time = Reader(2)
-    time.marked(0, 100, IDLE)
-    time.marked(1, 100, IDLE)
+    time.note_watermark(0, 100, IDLE)
+    time.note_watermark(1, 100, IDLE)
     assert time.checked(pause_s) == 100
-    time.marked(0, 3_600_100)
+    time.note_watermark(0, 3_600_100)
     assert time.checked(WAIT_S - 1) == 100
-    assert time.marked(1, 900) == 900
+    assert time.note_watermark(1, 900) == 900
 
 
 def test_an_idle_writer_holds_back_only_the_time_beyond_its_own() -> None:
     """At the end of a long backlog, the writer that finishes first is idle at once."""
     time = Reader(2)
-    time.marked(1, 100)
+    time.note_watermark(1, 100)
     time.checked(2 * WAIT_S)
-    assert time.marked(0, 900, IDLE) == 100
-    assert time.marked(1, 500) == 500
-    assert time.marked(1, 2_000, IDLE) == 900
+    assert time.note_watermark(0, 900, IDLE) == 100
+    assert time.note_watermark(1, 500) == 500
+    assert time.note_watermark(1, 2_000, IDLE) == 900
     assert (time.checked(WAIT_S - 1), time.checked(1)) == (900, 2_000)
 
 
@@ -151,10 +158,10 @@ def test_a_silent_stream_holds_back_only_the_time_beyond_its_own() -> None:
 
 def test_one_busy_writer_moves_time_a_moment_later() -> None:
     time = Reader(2)
-    time.marked(1, -1, IDLE)
+    time.note_watermark(1, -1, IDLE)
     before_ms = -1
     for now_ms in range(1_000, 5_000, 1_000):
-        assert time.marked(0, now_ms) == before_ms
+        assert time.note_watermark(0, now_ms) == before_ms
         assert time.checked(WAKE_S / 2) == before_ms
         before_ms = time.checked(WAKE_S / 2)
         assert before_ms == now_ms
@@ -163,31 +170,31 @@ def test_one_busy_writer_moves_time_a_moment_later() -> None:
 def test_a_writer_that_is_new_is_waited_for() -> None:
     """The topic that it reads has got one more partition since this worker started."""
     time = Reader(1)
-    assert time.marked(0, 100) == 100
-    time.marked(1, 110)
-    assert time.marked(0, 500) == 110
+    assert time.note_watermark(0, 100) == 100
+    time.note_watermark(1, 110)
+    assert time.note_watermark(0, 500) == 110
 
 
 def test_other_inputs_move_time_only_when_nothing_is_on_its_way() -> None:
     time = Reader(1, streams=["direct"])
     assert time.read("direct", 500) == -1
-    assert time.marked(0, 100) == 100
-    assert time.marked(0, 100, IDLE) == 100
+    assert time.note_watermark(0, 100) == 100
+    assert time.note_watermark(0, 100, IDLE) == 100
     assert time.checked() == 500
 
 
 def test_of_several_topics_that_are_idle_the_latest_counts() -> None:
     time = Reader(1, topics="ab")
-    time.marked(0, 300, IDLE, "a")
-    time.marked(0, 200, IDLE, "b")
+    time.note_watermark(0, 300, IDLE, "a")
+    time.note_watermark(0, 200, IDLE, "b")
     assert time.checked() == 300
 
 
 def test_a_time_without_a_loops_topic_does_not_wait_for_it() -> None:
     time = Reader(1, topics=("in", "loop"))
     outside = time.time.without(["loop"], -1)
-    time.marked(0, 5, topic="loop")
-    assert (time.marked(0, 50, topic="in"), outside.now_ms) == (5, 50)
+    time.note_watermark(0, 5, topic="loop")
+    assert (time.note_watermark(0, 50, topic="in"), outside.now_ms) == (5, 50)
 
 
 @given(
@@ -195,17 +202,17 @@ def test_a_time_without_a_loops_topic_does_not_wait_for_it() -> None:
     st.lists(st.tuples(st.integers(0, 4), st.integers(0, 10**12), st.booleans()), max_size=30),
 )
 def test_what_a_commit_keeps_is_never_ahead(
-    writer_count: int, marks: list[tuple[int, int, bool]]
+    writer_count: int, watermarks: list[tuple[int, int, bool]]
 ) -> None:
     before = Reader(writer_count)
-    for writer, time_ms, is_idle in marks:
-        before.marked(writer % writer_count, time_ms, is_idle)
+    for writer, time_ms, is_idle in watermarks:
+        before.note_watermark(writer % writer_count, time_ms, is_idle)
     now_ms = before.checked()
     after = Reader(writer_count, now_ms)
     after.writers[TOPIC].restore_times(before.writers[TOPIC].pack_times(now_ms), now_ms)
     assert after.writers[TOPIC].passed == before.writers[TOPIC].passed
     for writer in range(writer_count):
-        assert after.marked(writer, 10**13) <= before.marked(writer, 10**13)
+        assert after.note_watermark(writer, 10**13) <= before.note_watermark(writer, 10**13)
 
 
 def test_more_writers_than_fit_in_a_commit_are_rejected() -> None:

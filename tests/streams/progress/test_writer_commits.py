@@ -2,7 +2,7 @@
 
 from math import inf
 
-from flowlog.streams.progress.marks import EVERYTHING
+from flowlog.streams.progress.watermarks import EVERYTHING
 from flowlog.streams.progress.writer_commits import COMMITS_MAX, InFlight, WriterCommits
 
 

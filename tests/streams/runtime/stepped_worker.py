@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.ports import CommitRefusedError, Committed
-from flowlog.streams.progress.marks import mark_in
+from flowlog.streams.progress.watermarks import watermark_in
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.runtime.readiness import unready_reason
@@ -128,12 +128,12 @@ class SteppedWorker:
     def unready_reason(self):
         return unready_reason(self.session)
 
-    def marks(self):
-        """The states in the committed marks of the task that reads partition 0."""
-        [topic] = self.task.progress.marks.sent
+    def watermarks(self):
+        """The states in the committed watermarks of the task that reads partition 0."""
+        [topic] = self.task.progress.watermarks.sent
         messages, _ = self.cluster.log(topic, 0).read()
-        marks = [mark_in(one) for one in messages if one.key() is None]
-        return [mark.state for mark in marks if mark.writers & 1]
+        watermarks = [watermark_in(one) for one in messages if one.key() is None]
+        return [watermark.state for watermark in watermarks if watermark.writers & 1]
 
     def _set_target(self):
         for member in self.group.members.values():

@@ -208,12 +208,12 @@ def test_a_commit_is_reported_with_its_start_and_its_duration(start):
     assert run.session.committer.last_commit_s == run.now_s
 
 
-def test_a_task_learns_of_each_commit_once_and_writes_marks_only_if_it_stays(start):
+def test_a_task_learns_of_each_commit_once_and_writes_watermarks_only_if_it_stays(start):
     run = start(rekeying(), FIRST, SECOND)
     run.step({FIRST: 1, SECOND: 1})
     progress = [run.tasks[one].progress for one in (ONE, TWO)]
     notes, starts = (
-        [spy(one, name) for one in progress] for name in ("begin_commit", "start_marks")
+        [spy(one, name) for one in progress] for name in ("begin_commit", "start_watermarks")
     )
     run.session.committer.commit(released=[ONE])
     assert [one.call_count for one in notes + starts] == [1, 1, 0, 1]

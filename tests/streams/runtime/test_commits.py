@@ -7,7 +7,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.ports import BATCH_RECORDS, Committed
 from flowlog.streams.progress import task_progress
-from flowlog.streams.progress.marks import BUSY, IDLE, pack_mark
+from flowlog.streams.progress.watermarks import BUSY, IDLE, pack_watermark
 from flowlog.streams.runtime import committer, pacing, step_runner
 from flowlog.streams.runtime.readiness import is_stuck
 from flowlog.streams.stored.positions import TaskPosition
@@ -39,16 +39,16 @@ def test_a_restored_task_commits_its_owner_before_it_works(start):
     assert run.task.next_offsets == {"in": 2}
 
 
-def test_a_new_task_names_its_producer_before_it_writes_marks(start):
-    """Nobody could end a transaction that holds marks if the worker died within it."""
+def test_a_new_task_names_its_producer_before_it_writes_watermarks(start):
+    """Nobody could end a transaction that holds watermarks if the worker died within it."""
     run = start(rekeying())
     run.assign(FIRST)
     run.step()
     assert run.points.index("committed") < run.points.index("sent")
-    assert run.marks()
+    assert run.watermarks()
 
 
-def test_a_new_task_may_be_revoked_before_its_first_marks(start):
+def test_a_new_task_may_be_revoked_before_its_first_watermarks(start):
     run = start(rekeying(), is_incremental=False)
     run.assign(FIRST)
     run.revoke(FIRST)
@@ -119,19 +119,19 @@ def test_a_join_whose_rows_expire_commits_a_backlog_later(
     assert run.commit_count() == is_due
 
 
-def test_the_transaction_of_a_backlog_has_marks_between_its_records(start, monkeypatch):
+def test_the_transaction_of_a_backlog_has_watermarks_between_its_records(start, monkeypatch):
     monkeypatch.setattr(step_runner, "EARLY_ROWS", 1)
-    monkeypatch.setattr(task_progress, "RECORDS_PER_MARK", 5)
+    monkeypatch.setattr(task_progress, "RECORDS_PER_WATERMARK", 5)
     run = start(rekeying(), FIRST)
     for time_ms in range(1, 101):
         run.write(FIRST, row=(b"k", b"1", time_ms, None, None))
     run.step(after_s=0.15)
-    [topic] = run.task.progress.marks.sent
+    [topic] = run.task.progress.watermarks.sent
     messages = max((run.cluster.log(topic, partition).read()[0] for partition in (0, 1)), key=len)
     times = [one.timestamp()[1] for one in messages]
     assert run.commit_count() == 1
-    assert times == sorted(times), "no mark overtakes a record"
-    assert 3 <= run.marks().count(BUSY) <= 12
+    assert times == sorted(times), "no watermark overtakes a record"
+    assert 3 <= run.watermarks().count(BUSY) <= 12
 
 
 def test_many_changed_keys_force_a_commit(start, monkeypatch):
@@ -206,14 +206,14 @@ def test_a_worker_rejoins_when_a_topic_has_grown(start):
 
 
 @pytest.mark.parametrize("has_input", [True, False])
-def test_old_idle_marks_do_not_let_time_pass_a_writer_with_input(start, has_input):
+def test_old_idle_watermarks_do_not_let_time_pass_a_writer_with_input(start, has_input):
     """Its worker is away, and this worker's tasks have started again."""
     app = fl.App("app")
     app.topic("in", value=int).by(str, name="keyed").count(name="n", window=fl.tumbling(10))
     part = "app-keyed-repartition", 0
     run = start(app, part)
     for writer, time_ms in enumerate([5, 90]):
-        run.write(part, row=(None, pack_mark(writer, time_ms, IDLE), time_ms, None, None))
+        run.write(part, row=(None, pack_watermark(writer, time_ms, IDLE), time_ms, None, None))
         run.commit_for("app", ("in", writer), 0, TaskPosition(sent={part[0]: time_ms}))
     run.write(FIRST, has_input)
     run.session.committer.roll_back()

@@ -6,8 +6,8 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.progress import inputs
-from flowlog.streams.progress.marks import BUSY, pack_mark, signature
 from flowlog.streams.progress.sizes import Sizes
+from flowlog.streams.progress.watermarks import BUSY, pack_watermark, signature
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.transports.memory.log import Message
@@ -76,7 +76,7 @@ def test_a_join_goes_on_when_a_backlog_of_large_rows_pauses_its_table(start):
 def test_large_records_do_not_pile_up_behind_a_slow_writer(start, caplog):
     part = ("app-keyed-repartition", 0)
     run = start(joined(is_rekeyed=True), part, OTHER)
-    run.write(part, row=(None, pack_mark(1, 1, BUSY), 1, None, None))
+    run.write(part, row=(None, pack_watermark(1, 1, BUSY), 1, None, None))
     [task] = run.tasks.values()
     value, most = LARGE + signature(0), 4 * LIMIT // len(LARGE)
     for _ in range(most // 100 + 1):

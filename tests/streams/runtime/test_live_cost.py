@@ -1,4 +1,4 @@
-"""What keeps a trickle cheap: polls that linger, rare passes, and marks that tasks share."""
+"""What keeps a trickle cheap: polls that linger, rare passes, and watermarks that tasks share."""
 
 from unittest.mock import Mock
 
@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from flowlog.streams.ports import BATCH_RECORDS
-from flowlog.streams.progress.marks import mark_in
 from flowlog.streams.progress.timing import TIMING
-from flowlog.streams.runtime import mark_readers, pacing
+from flowlog.streams.progress.watermarks import watermark_in
+from flowlog.streams.runtime import pacing, watermark_readers
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
 
 
@@ -62,20 +62,20 @@ def test_a_worker_without_input_looks_at_its_tasks_less_often(start):
     assert (waits_s[2], waits_s[-1]) == (pacing.QUIET_POLL_S, pacing.IDLE_POLL_S)
 
 
-def test_the_marks_that_report_a_silence_are_no_input(start):
+def test_the_watermarks_that_report_a_silence_are_no_input(start):
     run = start(rekeying(wait="10s"), FIRST, SECOND)
     writer = run.task
-    run.assign((*writer.progress.marks.sent, 0))
+    run.assign((*writer.progress.watermarks.sent, 0))
     run.step({FIRST: 1}, after_s=1)
     for _ in range(round(TIMING.busy_s) + 7):
         run.step(after_s=1)
-    assert writer.progress.marks.is_idle
+    assert writer.progress.watermarks.is_idle
     assert run.worker.machine.poll_wait_s == pacing.QUIET_POLL_S
 
 
-def writers_of_new_marks(run):
+def writers_of_new_watermarks(run):
     """Of those that the next record in each partition brings about."""
-    [topic] = run.task.progress.marks.sent
+    [topic] = run.task.progress.watermarks.sent
     log = run.cluster.log(topic, 0)
     before = log.end_offset
     for _ in range(2):
@@ -83,27 +83,30 @@ def writers_of_new_marks(run):
         run.write(FIRST, row=row)
         run.write(SECOND, row=row)
         run.step(after_s=0.11)
-    return {mark_in(one).writers for one in log.read(before)[0] if one.key() is None}
+    return {watermark_in(one).writers for one in log.read(before)[0] if one.key() is None}
 
 
-def test_tasks_share_their_marks_unless_an_earlier_release_reads_them(start):
+def test_tasks_share_their_watermarks_unless_an_earlier_release_reads_them(start):
     run = start(rekeying(), FIRST, SECOND)
-    assert writers_of_new_marks(run) == {0b11}
-    reader = *run.task.progress.marks.sent, 1
+    assert writers_of_new_watermarks(run) == {0b11}
+    reader = *run.task.progress.watermarks.sent, 1
     for is_current, wanted in (False, {0b01, 0b10}), (True, {0b11}):
-        position = replace(run.position(FIRST), offset=0, reads_joint_marks=is_current)
+        position = replace(run.position(FIRST), offset=0, reads_joint_watermarks=is_current)
         run.commit_for("app", reader, 0, position)
-        run.step(after_s=mark_readers.CHECK_S)
-        assert writers_of_new_marks(run) == wanted
+        run.step(after_s=watermark_readers.CHECK_S)
+        assert writers_of_new_watermarks(run) == wanted
 
 
-def test_idle_tasks_repeat_their_own_marks_when_an_earlier_release_appears(start):
+def test_idle_tasks_repeat_their_own_watermarks_when_an_earlier_release_appears(start):
     run = start(rekeying(), FIRST, SECOND)
     for _ in range(10):
         run.step(after_s=0.3)
-    [topic] = run.task.progress.marks.sent
+    [topic] = run.task.progress.watermarks.sent
     before = run.cluster.log(topic, 0).end_offset
-    position = replace(run.position(FIRST), offset=0, reads_joint_marks=False)
+    position = replace(run.position(FIRST), offset=0, reads_joint_watermarks=False)
     run.commit_for("app", (topic, 1), 0, position)
-    run.step(after_s=mark_readers.CHECK_S)
-    assert [mark_in(one).writers for one in run.cluster.log(topic, 0).read(before)[0]] == [1, 2]
+    run.step(after_s=watermark_readers.CHECK_S)
+    assert [watermark_in(one).writers for one in run.cluster.log(topic, 0).read(before)[0]] == [
+        1,
+        2,
+    ]

@@ -10,7 +10,7 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.control.planning.change_plan import problems
 from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.losses import noted_losses
-from flowlog.streams.progress.marks import BUSY, IDLE
+from flowlog.streams.progress.watermarks import BUSY, IDLE
 from flowlog.streams.runtime.memory.calls import SteppedCalls
 from flowlog.streams.runtime.steps import call_queue
 from tests.streams.spending import Cents, Euros, amount, to_cents
@@ -322,9 +322,9 @@ def test_a_task_is_not_idle_for_its_readers_while_a_record_waits(monkeypatch):
     bench = Bench(monkeypatch, build, parts=(IN,))
     bench.send(20)
     bench.run(19)
-    assert bench.marks()[-1] == BUSY
+    assert bench.watermarks()[-1] == BUSY
     bench.run(3)
-    assert bench.marks()[-1] == IDLE
+    assert bench.watermarks()[-1] == IDLE
 
 
 def test_a_join_behind_a_call_sees_its_table_as_of_the_record(monkeypatch):
@@ -410,5 +410,5 @@ def test_the_older_of_two_calls_holds_the_time_of_a_topic_that_both_lead_to(monk
     for seconds, time_ms in (50, 1_000), (40, 9_000):
         bench.write(IN, row=(b"k", b"%d" % seconds, time_ms, None, None))
         bench.run(1)
-    holds = [task.calls.mark_holds() for task in bench.session.tasks.running.values()]
+    holds = [task.calls.watermark_holds() for task in bench.session.tasks.running.values()]
     assert [hold.timestamp_ms for by_topic in holds for hold in by_topic.values()] == [1_000]

@@ -1,4 +1,4 @@
-"""What a task waits for, when it counts as idle, and what its marks say meanwhile."""
+"""What a task waits for, when it counts as idle, and what its watermarks say meanwhile."""
 
 import asyncio
 from math import inf
@@ -10,7 +10,7 @@ import flowlog as fl
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.ports import Replicas
-from flowlog.streams.progress.marks import BUSY, IDLE, pack_mark
+from flowlog.streams.progress.watermarks import BUSY, IDLE, pack_watermark
 from flowlog.streams.runtime import intake, step_runner
 from flowlog.streams.runtime.pacing import POLL_RECORDS
 from flowlog.streams.stored.positions import TaskPosition
@@ -75,7 +75,7 @@ def test_idle_close_waits_for_the_input_of_a_writer_whose_worker_is_away(start, 
     run = start(windowed(idle_close="1s"), part)
     run.write(part)
     for writer in 0, 1:
-        run.write(part, row=(None, pack_mark(writer, 5, IDLE), 5, None, None))
+        run.write(part, row=(None, pack_watermark(writer, 5, IDLE), 5, None, None))
         run.commit_for("app", ("in", writer), 0, TaskPosition(sent={part[0]: 5}))
     run.write(SECOND, has_input)
     pass_time(run, 5)
@@ -153,7 +153,7 @@ def test_wall_clock_timers_follow_a_task_that_never_catches_up(start, caplog):
     assert "they wait for a backlog" in caplog.text
 
 
-# Marks
+# Watermarks
 
 
 @pytest.mark.parametrize(("count", "state"), [(0, IDLE), (1, BUSY)])
@@ -162,7 +162,7 @@ def test_a_writer_is_not_idle_while_its_input_waits_behind_a_backlog(start, coun
     run.step({FIRST: 1})
     run.input._reader._turn = 0  # The next poll is full before it comes to the first partition.
     run.step({FIRST: count, SECOND: POLL_RECORDS}, after_s=2)
-    assert run.marks()[-1] == state
+    assert run.watermarks()[-1] == state
 
 
 @pytest.mark.parametrize("busy", [OTHER, FIRST], ids=["table", "stream"])
@@ -178,11 +178,11 @@ def test_a_writer_that_gets_only_the_rows_of_a_table_counts_as_idle(start, busy)
     for _ in range(8):
         run.step({busy: 1}, after_s=0.125)
         run.step(after_s=0.125)
-    assert (run.marks()[-1] == IDLE) == (busy == OTHER)
+    assert (run.watermarks()[-1] == IDLE) == (busy == OTHER)
 
 
 @pytest.mark.parametrize("state", [IDLE, BUSY])
-def test_marks_that_an_idle_writer_repeats_do_not_keep_the_next_task_busy(start, state):
+def test_watermarks_that_an_idle_writer_repeats_do_not_keep_the_next_task_busy(start, state):
     app = fl.App("app")
     first = app.topic("in", value=int).by(str, name="first").count(name="counts")
 
@@ -195,7 +195,7 @@ def test_marks_that_an_idle_writer_repeats_do_not_keep_the_next_task_busy(start,
     run = start(app, part)
     for _ in range(8):
         for writer in 0, 1:
-            run.write(part, row=(None, pack_mark(writer, 5, state), 5, None, None))
+            run.write(part, row=(None, pack_watermark(writer, 5, state), 5, None, None))
         run.step(after_s=0.25)
     assert run.position(part).is_idle == (state == IDLE)
 
@@ -213,7 +213,7 @@ def test_a_row_that_is_only_looked_up_does_not_wake_an_idle_writer(start, part):
     for _ in range(8):
         run.step(after_s=0.25)
     run.step({part: 1}, after_s=0.25)
-    assert (run.marks()[-1] == IDLE) == (part == OTHER)
+    assert (run.watermarks()[-1] == IDLE) == (part == OTHER)
 
 
 @pytest.mark.parametrize("topic_count", [1, 2])
@@ -221,20 +221,20 @@ def test_a_writer_never_claims_the_end_while_transactions_hide_records(start, to
     run = start(rekeying(topic_count), *[FIRST, OTHER][:topic_count])
     for _ in range(2):
         run.step(after_s=1)
-    assert run.marks()[-1] == IDLE
+    assert run.watermarks()[-1] == IDLE
     commits = [run.hide(FIRST) for _ in range(5)]
     for ends_one in (False, False, True) * 4:  # Each ends when the next has been open for long.
         if ends_one:
             commits.pop(0)()
         run.step(after_s=0.3)
-        assert not run.task.progress.marks.is_idle
+        assert not run.task.progress.watermarks.is_idle
     assert (len(run.sent), caplog.text) == (4, "")
     run.step(after_s=30)
     assert "waited 33 s for the records of in-0 from offset 4" in caplog.text
     commits.pop()()
     for after_s in 0.3, 1, 1:
         run.step(after_s=after_s)
-    assert run.marks()[-1] == IDLE
+    assert run.watermarks()[-1] == IDLE
 
 
 @pytest.mark.parametrize("was_idle", [True, False])
@@ -242,12 +242,12 @@ def test_a_writer_whose_leader_is_silent_does_not_become_idle(start, was_idle):
     run = start(rekeying(), FIRST)
     for count in [1, *[0] * (9 if was_idle else 2)]:
         run.step({FIRST: count}, after_s=0.21)
-    assert run.marks()[-1] == (IDLE if was_idle else BUSY)
-    for cut_off, state in ({FIRST}, run.marks()[-1]), (set(), IDLE):
+    assert run.watermarks()[-1] == (IDLE if was_idle else BUSY)
+    for cut_off, state in ({FIRST}, run.watermarks()[-1]), (set(), IDLE):
         run.input.cut_off = cut_off
         for _ in range(9):
             run.step(after_s=0.21)
-        assert run.marks()[-1] == state
+        assert run.watermarks()[-1] == state
 
 
 def windowed(*, by=str, topic_count=1, idle_close=None, **options):
@@ -291,16 +291,16 @@ def test_a_busy_partition_is_not_idle_after_its_leader_has_failed(
     pass_time(run, 1, {FIRST: 1})
     pass_time(run, quiet_s)
     replace_leader(run, silent_s=silent_s)
-    count = len(run.marks())
+    count = len(run.watermarks())
     pass_time(run, 14 if is_awaited else 1.5)
-    assert (IDLE in run.marks()[count - (not is_awaited) :]) != is_awaited
+    assert (IDLE in run.watermarks()[count - (not is_awaited) :]) != is_awaited
     if is_awaited:
         assert (
             str(run.task.progress.hindrances.waits_for())
             == "the producers of in-0 to find its new leader"
         )
         pass_time(run, 1.5)
-    assert run.marks()[-1] == IDLE
+    assert run.watermarks()[-1] == IDLE
 
 
 @pytest.mark.parametrize(("after_s", "is_awaited"), [(0, True), (5, False)])
@@ -311,7 +311,7 @@ def test_the_wait_ends_with_records_that_were_sent_to_the_new_leader(start, afte
     pass_time(run, after_s)
     run.step({FIRST: 1}, after_s=0.25)
     pass_time(run, 1.5)
-    assert (run.marks()[-1] == IDLE) != is_awaited
+    assert (run.watermarks()[-1] == IDLE) != is_awaited
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ transactions. The real reset, rebuild and connector loops are killed after each 
 
 The results must equal a batch computation, except where the guide promises none: at the switch of a
 rebuild, the order after `by`, and the row of any join without `history=`. Random faults rarely show the
-planted bugs that trust outdated marks, so the tests find these by stalling a task.
+planted bugs that trust outdated watermarks, so the tests find these by stalling a task.
 
 With --lagging the producers lag, pause and load files too, and a model says which records may be late.
 Some of those seeds have steps that set times, and aborted transactions. A quarter have useless records, rare

@@ -14,19 +14,19 @@ EARLY_MS, LATER_MS = range(100, 200, 10), range(200, 300, 10)
 
 @contextmanager
 def stalled(*task_ids):
-    """These tasks process nothing and write no marks."""
-    process, write_marks = Task.process, TaskProgress.write_marks
+    """These tasks process nothing and write no watermarks."""
+    process, write_watermarks = Task.process, TaskProgress.write_watermarks
 
     def maybe_process(task, *arguments):
         return 0 if task.id in task_ids else process(task, *arguments)
 
-    def maybe_write_marks(progress, *arguments):
+    def maybe_write_watermarks(progress, *arguments):
         if progress._plan.task not in task_ids:
-            write_marks(progress, *arguments)
+            write_watermarks(progress, *arguments)
 
     with (
         patch.object(Task, "process", maybe_process),
-        patch.object(TaskProgress, "write_marks", maybe_write_marks),
+        patch.object(TaskProgress, "write_watermarks", maybe_write_watermarks),
     ):
         yield
 
@@ -37,7 +37,7 @@ def click(simulation, partition, times_ms):
 
 
 def writer_starts_late(simulation):
-    """The writer's last mark says that it is idle, but it has the earliest records of a backlog."""
+    """The writer's last watermark says that it is idle, but it has the earliest records of a backlog."""
     simulation.stop_workers()
     click(simulation, 0, LATER_MS)
     click(simulation, 1, EARLY_MS)

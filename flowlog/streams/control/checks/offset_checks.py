@@ -178,7 +178,7 @@ def stranded_records(
 
 
 def _has_unread_records(admin: Admin, app: str, topic: str) -> bool:
-    """Whether more than marks, which have no key, follow the app's offsets."""
+    """Whether more than watermarks, which have no key, follow the app's offsets."""
     read = _offsets_of(admin, app)
     ranges = stable_ranges(admin, admin.partitions([topic]))
     unread = {part: OffsetRange(read.get(part, 0), offsets.end) for part, offsets in ranges.items()}

@@ -128,7 +128,7 @@ class MatchWatch:
     def startable(self, parts: Sequence[tuple[str, int]]) -> Sequence[tuple[str, int]]:
         """The assigned partitions whose tasks may start; the others wait for the next `start`.
 
-        After a change none may: a task would forget the marks of writers that it does not know.
+        After a change none may: a task would forget the watermarks of writers that it does not know.
         """
         if self.refresh():
             return []

@@ -277,7 +277,7 @@ class _Migration:
                     continue
                 headers = headers[:-1]
                 taken[part][stamp.source] = stamp
-            if record.key is None:  # No table takes it, and it would look like a mark.
+            if record.key is None:  # No table takes it, and it would look like a watermark.
                 continue
             change = changes.get(record.topic)
             value = record.value if change is None else change.encode((None, record.value))

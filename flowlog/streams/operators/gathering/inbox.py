@@ -93,7 +93,7 @@ class Inbox(Operator):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         for writer, data, _, message, _ in rows:
-            assert writer is not None, "a record without a key is a mark"
+            assert writer is not None, "a record without a key is a watermark"
             self._receive(_WaitingPart(message.offset(), writer, data))
 
     def advance(self, stream_time_ms: int) -> list[Delivery]:

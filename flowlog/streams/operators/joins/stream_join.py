@@ -9,7 +9,7 @@ sides are buffered until nothing can join them any more.
   of its own bounds by more than grace. It has left the buffer then: a row that comes still later
   does not join it, so no result is ever retracted.
 - While stream time passes a silent partition, the rows of a side that is never emitted alone stay,
-  and the other side's rows are late only by `JoinTime`, a watermark that waits longer.
+  and the other side's rows are late only by `JoinTime`, which waits longer.
 
 `join_buffer` says how the rows are stored. With the native codec, an inner join has its rows and its
 loop in C, and writes the same bytes.

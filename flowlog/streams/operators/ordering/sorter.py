@@ -1,6 +1,6 @@
 """`stream.in_order`: buffers records, and emits them sorted by event time.
 
-A record is held until stream time (the task's watermark) is more than `grace` past it.
+A record is held until stream time is more than `grace` past it.
 
 A record is late once its time has been emitted, so a key's records of one time always leave together.
 

@@ -175,7 +175,7 @@ class Backfills(Share):
         }
 
     def _note_change(self) -> None:
-        """Tell the task's steps and marks which backfills are left."""
+        """Tell the task's steps and watermarks which backfills are left."""
         read = [
             backfill
             for backfill in self.pending
@@ -183,11 +183,11 @@ class Backfills(Share):
         ]
         self.holds_input = bool(read)
         self.task.shares.refresh()
-        self.task.progress.marks.backfilled = {
+        self.task.progress.watermarks.backfilled = {
             name for backfill in read for name in backfill.targets
         }
         if any(map(self._is_inherited, read)):
-            self.task.progress.marks.backfilled = set(self.task.progress.marks.sent)
+            self.task.progress.watermarks.backfilled = set(self.task.progress.watermarks.sent)
 
     # What is due
 

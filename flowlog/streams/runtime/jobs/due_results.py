@@ -117,7 +117,7 @@ class DueShare(Share):
         stages = self.task.pipeline.operator_stages
         self.stages = [stage for stage in stages if stage.operator.due is not None]
         self.holds_input = self.holds_time = self.holds_handover = bool(self.stages)
-        self.task.progress.marks.owes_results = bool(self.stages)
+        self.task.progress.watermarks.owes_results = bool(self.stages)
         self.task.shares.refresh()
 
     def _trailing(self) -> list[OperatorStage]:

@@ -1,10 +1,9 @@
 """Keeps windows open until a task has read all old records of the sources with `history=True`.
 
-A *history* is the old records, in any order, that a source with `history=True` begins with. A *mark* is
-a record in a repartition topic that tells the readers how far its writer is in event time. A *job* is
+A *history* is the old records, in any order, that a source with `history=True` begins with. A *job* is
 long work that a worker does beside its input, and its *share* is its state in one task.
 
-Stream time and marks go on as usual. Only the steps do not see that time, so no record is late and
+Stream time and watermarks go on as usual. Only the steps do not see that time, so no record is late and
 no window closes. The source notes the end of its topic in the connector log. A task downstream of a
 repartition topic waits until the commits of all its writers say that the history has passed, and
 then reads what they sent. A history is named after its source.

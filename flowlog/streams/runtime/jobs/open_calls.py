@@ -86,8 +86,8 @@ class CallsShare(Share):
         return self._job.may_store and not (self._was_time_held or shares.waits_for_calls)
 
     def _is_time_held(self) -> bool:
-        marks = self.task.progress.marks
-        return bool(self.task.shares.held_times or marks.owes_results or marks.backfilled)
+        watermarks = self.task.progress.watermarks
+        return bool(self.task.shares.held_times or watermarks.owes_results or watermarks.backfilled)
 
     def _prefix(self, step: str, stored: OpenCalls) -> bytes:
         topic = stored.key_topic or stored.topic

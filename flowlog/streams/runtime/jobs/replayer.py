@@ -14,7 +14,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from flowlog.client.records import Headers
-from flowlog.streams.progress.marks import HEADER as TIME_HEADER
+from flowlog.streams.progress.watermarks import HEADER as TIME_HEADER
 from flowlog.streams.runtime.results.step_inputs import NOT_A_RECORD, NOT_KEPT, kept_serde
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.serdes.serde import Serde

@@ -3,7 +3,6 @@
 They bypass the generated code, so they take only batches in which no record fails to decode or needs
 a closer look at its time. Any other batch goes the usual way, which also reports the errors.
 
-A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
 A *segment* is a run of consecutive steps that is compiled into one generated function. A *block* is a
 partial aggregate that crosses a repartition topic in place of many records.
 """
@@ -23,8 +22,8 @@ from flowlog.registry.errors import RegistryError
 from flowlog.streams.operators.blocks import Combiner
 from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.steps.frame_step import FrameStep
-from flowlog.streams.progress.mark_writer import SentTime
-from flowlog.streams.progress.marks import AHEAD_HEADER, EVERYTHING, time_in, with_time
+from flowlog.streams.progress.watermark_writer import SentTime
+from flowlog.streams.progress.watermarks import AHEAD_HEADER, EVERYTHING, time_in, with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, Headers
 from flowlog.streams.runtime.results.outputs import Outputs
 from flowlog.streams.serdes.serde import Converted
@@ -149,7 +148,7 @@ class ColumnWay(BatchWay):
     """
 
     def run(self, messages: Sequence[Any]) -> None:
-        """Process a batch. Deletes, marks and blocks go the usual way, and so cut it into pieces."""
+        """Process a batch. Deletes, watermarks and blocks go the usual way, and so cut it into pieces."""
         if len(messages) < COLUMN_ROWS_MIN:
             self._usual(messages)
             return

@@ -173,7 +173,7 @@ class LookAhead:
         message = seen.message
         topic = self._source.topic
         key = message.key()
-        if raw is None or (key is None and self._source.is_repartition):  # a delete, or a mark
+        if raw is None or (key is None and self._source.is_repartition):  # a delete, or a watermark
             return
         try:
             value = topic.value_serde.decode(raw)

@@ -16,7 +16,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from flowlog.streams.operators.rows import ROW_TIMESTAMP
-from flowlog.streams.progress.mark_writer import CallHold
+from flowlog.streams.progress.watermark_writer import CallHold
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.results.cause_writer import writes_causes
 from flowlog.streams.runtime.results.crash_trail import TRAIL
@@ -213,7 +213,7 @@ class TaskCalls:
                 stream_time_ms = min(stream_time_ms, hold.time_ms)
         return stream_time_ms
 
-    def mark_holds(self) -> dict[str, CallHold]:
+    def watermark_holds(self) -> dict[str, CallHold]:
         """For the repartition topics that waiting records may still reach."""
         by_topic: dict[str, list[CallHold]] = {}
         for written in self._sub_topology.writes:  # Several may write to the gather topic.

@@ -23,7 +23,7 @@ from opentelemetry.trace import Link, Span, SpanKind, StatusCode, Tracer
 
 from flowlog.streams.functions.signatures import Form
 from flowlog.streams.operators.rows import ROW_KEY, ROW_MESSAGE
-from flowlog.streams.progress.marks import HEADER
+from flowlog.streams.progress.watermarks import HEADER
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.segment import Segment
@@ -51,7 +51,7 @@ class TaskTraces:
     def __init__(self, tracer: Tracer, app: str, sub_topology: SubTopology) -> None:
         self._tracer = tracer
         self._app = app
-        self._with_marks = {
+        self._with_watermarks = {
             source.topic.name for source in sub_topology.entries if source.is_repartition
         }
         self._open: dict[Place, Span] = {}
@@ -70,7 +70,7 @@ class TaskTraces:
     def within(self, message: Any) -> Iterator[None]:
         """Make the span of a message the current one. The first time starts it."""
         topic, _, offset = place = _place_of(message)
-        if topic in self._with_marks and message.key() is None:
+        if topic in self._with_watermarks and message.key() is None:
             yield
             return
         if place not in self._open:

@@ -33,7 +33,7 @@ class AsyncStepsShare(Share):
 
     def flush(self) -> None:
         """Keep the time that other tasks are told behind the waiting records."""
-        self.task.progress.marks.call_holds = self.task.calls.mark_holds()
+        self.task.progress.watermarks.call_holds = self.task.calls.watermark_holds()
 
 
 class ViewsShare(Share):

@@ -5,8 +5,7 @@ It knows nothing of Kafka: messages go in and rows for topics come out.
     add --> inputs --> process --> pipeline --> outputs
             buffers                the steps    rows for topics and changelogs
 
-`progress` keeps its event time, and writes *marks*: records in a repartition topic that tell the readers
-how far their writer is in that time.
+`progress` keeps its event time, and writes watermarks to its repartition topics.
 
 The worker drives a commit in three steps: `flush` produces output and changelog rows, the worker commits
 them with the offsets and the task's `position`, and `written` updates the stores. Until then the stores
@@ -27,7 +26,7 @@ from functools import partial
 from typing import Any, Final
 
 from flowlog.streams.operators.gathering.inbox import turn_size
-from flowlog.streams.progress.joint_marks import JointMarks
+from flowlog.streams.progress.joint_watermarks import JointWatermarks
 from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
@@ -295,7 +294,7 @@ class Task:
         A version that is being built must not get ahead of the live one, whose times it takes over.
         """
         wait_ms = self._wait_ms if is_live else (self._wait_ms + 1) * BUILDING_WAITS
-        is_silent = is_live and self.progress.marks.is_idle
+        is_silent = is_live and self.progress.watermarks.is_idle
         self.progress.needs_commit |= self.pipeline.follow_step_times(wait_ms, is_silent=is_silent)
 
     # Commit
@@ -343,8 +342,8 @@ class Task:
         """Whether it `is_at_commit`, and neither a call nor a job owes it records."""
         return self.is_at_commit and not self.shares.owes_records
 
-    def flush(self, joint_marks: JointMarks | None = None) -> bool:
-        """Encode what changed: changelog rows, updates and marks of time go to the outputs.
+    def flush(self, joint_watermarks: JointWatermarks | None = None) -> bool:
+        """Encode what changed: changelog rows, updates and watermarks go to the outputs.
 
         Returns False if it has to wait for async calls; call it again when they have ended.
         Commit the task at once if it returns True.
@@ -353,7 +352,7 @@ class Task:
         if not has_waited:
             self.lifecycle.begin_flush()
         try:
-            is_complete = self._flush(joint_marks, has_waited=has_waited)
+            is_complete = self._flush(joint_watermarks, has_waited=has_waited)
         except BaseException:  # `app.test()` goes on behind a record that has failed.
             self.lifecycle.end_flush()
             if has_waited:
@@ -363,7 +362,7 @@ class Task:
             self.lifecycle.end_flush()
         return is_complete
 
-    def _flush(self, joint_marks: JointMarks | None, *, has_waited: bool) -> bool:
+    def _flush(self, joint_watermarks: JointWatermarks | None, *, has_waited: bool) -> bool:
         for name, merged in self._merged.items():
             before = self.next_offsets.get(name, 0)  # It may count markers at the end.
             self.next_offsets[name] = max(before, merged.next_offset)
@@ -373,7 +372,7 @@ class Task:
             return False
         self.shares.flush()
         self.outputs.end_parcel()
-        self.progress.write_marks(joint_marks)
+        self.progress.write_watermarks(joint_watermarks)
         return True
 
     def _inputs_read(self) -> dict[str, tuple[str, int]]:
@@ -400,7 +399,7 @@ class Task:
             owner=owner,
             producer=producer,
             member=member,
-            reads_joint_marks=self._has_repartitions,
+            reads_joint_watermarks=self._has_repartitions,
             passes_origins=any(node.events for node in self.sub_topology.stores),
             acts_on_new_events=self._acts_on_new_events,
             channels=tuple(self.outputs.parcels.channels) if self.outputs.parcels else (),
@@ -423,7 +422,7 @@ class Task:
     def announce(self) -> None:
         """Force a commit even without input, to publish the task's owner and producer."""
         self.progress.needs_commit = True
-        self.progress.defer_marks()
+        self.progress.defer_watermarks()
 
     # Rebalances
 
@@ -461,7 +460,7 @@ class Task:
 
     def time_before_loop(self, step: Node) -> int:
         """The time that a step's records have reached, if the task's time waits for its results."""
-        return self.progress.marks.time_before_loop(step)
+        return self.progress.watermarks.time_before_loop(step)
 
     def why_late(self, time_ms: int) -> Lateness:
         """The likely reason why a record with this time is late."""
@@ -473,7 +472,7 @@ class Task:
         arguments["set_aside"] = self.times.set_aside
         arguments["version"] = lambda: (self.stream_time_ms, self._stamp.number)
         for parameter, written in segment.clocks.items():
-            arguments[parameter] = self.progress.marks.sent[written.name]
+            arguments[parameter] = self.progress.watermarks.sent[written.name]
         for parameter, owner in segment.aheads.items():
             arguments[parameter] = self.times.ahead_check(owner)
         for parameter, step in segment.units.items():

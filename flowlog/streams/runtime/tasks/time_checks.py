@@ -218,7 +218,9 @@ class TimeChecks:
             if name is None:
                 return task.stream_time_ms
             return (
-                task.progress.marks.sent[name].time_ms if name in task.progress.marks.sent else -1
+                task.progress.watermarks.sent[name].time_ms
+                if name in task.progress.watermarks.sent
+                else -1
             )
 
         if key not in self.checks:
@@ -243,7 +245,7 @@ class TimeChecks:
 
     def is_reported(self, name: str) -> bool:
         """Whether to log a start in the future: if a step depends on time, and not for a step."""
-        is_clock = not name or name in self._task.progress.marks.sent
+        is_clock = not name or name in self._task.progress.watermarks.sent
         return is_clock and self._is_needed and not self._rules.expects_future
 
     def may_close(self, step: Node, time_ms: int) -> bool:

@@ -52,7 +52,9 @@ class SourceShare(Share):
 
     def flush(self) -> None:
         task = self.task
-        if not self._is_on or task.progress.defers_marks:  # See `defer_marks`; a commit follows.
+        if (
+            not self._is_on or task.progress.defers_watermarks
+        ):  # See `defer_watermarks`; a commit follows.
             return
         offsets = tuple(
             InputOffset(topic, task.partition, task.next_offsets.get(topic, 0))

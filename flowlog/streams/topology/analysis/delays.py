@@ -45,7 +45,7 @@ def sets_aside(steps: Sequence[Node]) -> bool:
     """Whether a record that is too far ahead is kept from all these steps, which share their input.
 
     It is if none of them would take it. It also is if one leads to a step that depends on stream time:
-    in a sorted repartition topic, the record would hold up its writer's next records and marks.
+    in a sorted repartition topic, the record would hold up its writer's next records and watermarks.
     """
     if steps and all(step.time.refuses_ahead for step in steps):
         return True

@@ -3,12 +3,10 @@
 The graph of steps has no cycles. But a table that is joined twice by different keys puts both joins in
 one task, with a repartition topic between them. Such a task must not wait for itself:
 
-- The marks that it writes into a loop follow the inputs upstream of that topic, not stream time.
+- The watermarks that it writes into a loop follow the inputs upstream of that topic, not stream time.
 - A table does not wait for records that are in the loop. It keeps its earlier rows for them.
-- A join with `history=` releases its records by the time in those marks, so steps that wait for stream
+- A join with `history=` releases its records by the time in those watermarks, so steps that wait for stream
   time may follow it in the loop.
-
-A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ def loop_inputs(topology: Topology, sub_topology: SubTopology) -> dict[str, Node
 
 
 def inputs_behind(topology: Topology, sub_topology: SubTopology, written: Repartition) -> set[str]:
-    """The inputs that the marks of a topic must not wait for, as they may wait for these marks."""
+    """The inputs that the watermarks of a topic must not wait for, as they may wait for these watermarks."""
     if not topology.is_in_loop(written.topic.name):
         return set()
     before = steps_before(written.node)

@@ -9,9 +9,9 @@ from typing import Final
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.progress.input_plan import InputKind, InputPlan
-from flowlog.streams.progress.marks import EVERYTHING
 from flowlog.streams.progress.plan import Backdating, IdleClose, Plan, ReadTopic, WrittenTopic
 from flowlog.streams.progress.timing import Timing
+from flowlog.streams.progress.watermarks import EVERYTHING
 from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
 from flowlog.streams.serdes.stand_ins import partial_decoder
 from flowlog.streams.topology.graph.nodes import Node
@@ -62,9 +62,9 @@ def plan_progress(
     sub_topology = topology.sub_topologies[task_id.sub_topology]
     sources = [source for source in sub_topology.sources if source.is_repartition]
     reads = {source.topic.name: _read(topology, source, topics, counts) for source in sources}
-    follows_marks = topology.needs_marks(sub_topology, counts)
+    follows_watermarks = topology.needs_marks(sub_topology, counts)
     for read in reads.values():
-        if follows_marks and len(read.writers) > WRITERS_MAX:
+        if follows_watermarks and len(read.writers) > WRITERS_MAX:
             raise TopologyError(
                 f"{len(read.writers)} tasks write {read.name}; the maximum is {WRITERS_MAX}",
                 hint="read topics with fewer partitions, or send them through one that has fewer",
@@ -77,7 +77,7 @@ def plan_progress(
         reads=reads,
         writes=[_written(topology, task_id, written, counts) for written in writes],
         partition_counts=counts,
-        follows_marks=follows_marks,
+        follows_watermarks=follows_watermarks,
         needs_time=any(is_awaited(source.node) for source in sub_topology.sources),
         waits_for_time=any(map(waits_for_stream_time, steps)),
         streams=[
@@ -148,10 +148,10 @@ def _backdating(topology: Topology, topic: str) -> Backdating | None:
     ]
     if not (records_ms := max((backdated_ms(written.node, max) for written in writes), default=0)):
         return None
-    marks_ms = min(
+    watermarks_ms = min(
         max(backdated_ms(written.node, min), written.delay_ms or 0) for written in writes
     )
-    return Backdating(records_ms=records_ms, marks_ms=min(marks_ms, records_ms))
+    return Backdating(records_ms=records_ms, watermarks_ms=min(watermarks_ms, records_ms))
 
 
 def _written(

@@ -25,7 +25,7 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.signatures import Form
 from flowlog.streams.operators.blocks import is_block
 from flowlog.streams.operators.event_sourcing.command_records import CAUSE, is_replayed
-from flowlog.streams.progress.marks import with_time
+from flowlog.streams.progress.watermarks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.arrays import with_arrays_as_lists
 from flowlog.streams.serdes.copying import copy_value
@@ -113,18 +113,18 @@ class Fuser(TimeWriter):
         name: str,
         repartitions: Repartitions,
         *,
-        has_marks: bool = False,
+        has_watermarks: bool = False,
         shares_time: bool = False,
     ) -> None:
         """Start with no code.
 
         Args:
-            has_marks: among the task's inputs are repartition topics, whose marks move its time.
-            shares_time: see `SubTopology.shares_time`; `has_marks` implies it.
+            has_watermarks: among the task's inputs are repartition topics, whose watermarks move its time.
+            shares_time: see `SubTopology.shares_time`; `has_watermarks` implies it.
         """
         super().__init__(name, _GLOBALS)
-        self._has_marks = has_marks
-        self._shares_time = shares_time or has_marks
+        self._has_watermarks = has_watermarks
+        self._shares_time = shares_time or has_watermarks
         self._repartitions = repartitions
         self._buffered: set[str | None] = set()
         """The variables whose values an aggregate has buffered, to read them after the batch."""
@@ -147,9 +147,9 @@ class Fuser(TimeWriter):
     ) -> Segment:
         """`run(messages, stream_time) -> stream_time` over messages of one partition.
 
-        `is_repartition`: among the messages are time marks, which have no key.
+        `is_repartition`: among the messages are watermarks, which have no key.
         `moves_time`: whether its timestamps move stream time.
-        `route`: the messages are those of this routed topic's `RoutedInput`, with its marks.
+        `route`: the messages are those of this routed topic's `RoutedInput`, with its watermarks.
         """
         has_own_clock = self._shares_time and moves_time and not (is_repartition or route)
         topic = source.topic
@@ -284,7 +284,7 @@ class Fuser(TimeWriter):
         self._step = node
         self._fail = _FAIL_WITH_ROW
         self._late_at = "late_at"
-        self._joined_at = "min(late_at, stream_time)" if self._has_marks else "late_at"
+        self._joined_at = "min(late_at, stream_time)" if self._has_watermarks else "late_at"
         self._open("def run(rows, stream_time):")
         self._loop("for key, value, time, message, late_at, headers in rows:")
         self._open("try:")
@@ -747,7 +747,7 @@ class Fuser(TimeWriter):
         readers = [child for child in node.children if leads_to_state(child)]
         self._unless_ahead(cursor, readers)
         verdicts = [cursor.is_ahead]
-        if not self._has_marks:
+        if not self._has_watermarks:
             sent = self._clock_of(carrier_of(topic))
             is_ahead = self._move(sent, cursor, carrier_of(topic).name)
             if not self._has_rows:
@@ -761,8 +761,11 @@ class Fuser(TimeWriter):
         if grace_ms is not None and output_delay_ms(node, self._repartitions) is None:
             headers = self._name_for("headers")
             self._line(f"{headers} = {cursor.headers}")
-            grace = str(grace_ms) if self._has_marks else f"{sent.removeprefix('sent_')}.grace_ms"
-            if self._shares_time and not self._has_marks:  # Another stream may have sent that time.
+            grace = (
+                str(grace_ms) if self._has_watermarks else f"{sent.removeprefix('sent_')}.grace_ms"
+            )
+            # Another stream may have sent that time.
+            if self._shares_time and not self._has_watermarks:
                 self._open(
                     f"if {sent} - {cursor.time} > {grace} < {self._late_at} - {cursor.time}:"
                 )

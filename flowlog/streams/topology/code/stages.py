@@ -17,11 +17,11 @@ from .fuse import Fuser
 
 
 def compile_stage(
-    node: Node, repartitions: Repartitions, *, has_marks: bool, shares_time: bool = False
+    node: Node, repartitions: Repartitions, *, has_watermarks: bool, shares_time: bool = False
 ) -> Stage:
     """The step with the code that runs on its results."""
     assert isinstance(node, OperatorNode | MapNode), node
-    fuser = Fuser(node.name, repartitions, has_marks=has_marks, shares_time=shares_time)
+    fuser = Fuser(node.name, repartitions, has_watermarks=has_watermarks, shares_time=shares_time)
     return Stage(
         node,
         fuser.fuse_stage(node) if node.children else None,

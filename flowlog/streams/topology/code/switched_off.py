@@ -72,7 +72,7 @@ class PartialFuser(Fuser):
         super().__init__(
             name,
             sub_topology.destinations,
-            has_marks=any(source.is_repartition for source in sub_topology.sources),
+            has_watermarks=any(source.is_repartition for source in sub_topology.sources),
             shares_time=sub_topology.shares_time,
         )
         self._off = off

@@ -11,7 +11,7 @@ from keyword import iskeyword
 from operator import attrgetter
 from typing import Any
 
-from flowlog.streams.progress.marks import AHEAD_HEADER
+from flowlog.streams.progress.watermarks import AHEAD_HEADER
 from flowlog.streams.topology.analysis.delays import (
     awaited_backdating_ms,
     gets_ahead,

@@ -77,7 +77,7 @@ def check_aggregate_topics(app: Compilation) -> None:
 def check_own_topics(app: Compilation) -> None:
     """No step may order a topic that the app writes against another topic by time.
 
-    Such a topic has no marks. On a backlog it looks empty while the other topic is read to its end.
+    Such a topic has no watermarks. On a backlog it looks empty while the other topic is read to its end.
     """
     sinks = _sinks_by_topic(app.steps)
     writers = {topic: topic_sinks[-1].parents[0].name for topic, topic_sinks in sinks.items()}

@@ -114,14 +114,14 @@ def _check_partitioners(app: str, part: SubTopology, placement: Placement) -> No
 def _behind_routers(
     part: SubTopology, routes: dict[str, str], *, keeps_delays: bool
 ) -> SubTopology:
-    """Its code is generated again, because marks now move its time."""
+    """Its code is generated again, because watermarks now move its time."""
     written = part.destinations
     sources = []
     for source in part.sources:
         topic = source.topic
         if not source.is_repartition:
             name = routes.get(topic.name, "")
-            fuser = Fuser(topic.name, written, has_marks=True)
+            fuser = Fuser(topic.name, written, has_watermarks=True)
             segment = fuser.fuse_source(source.node, moves_time=source.moves_time, route=name)
             source = replace(source, segment=segment)
             if name:
@@ -130,7 +130,7 @@ def _behind_routers(
                 )
                 source = replace(source, is_repartition=True, route=route)
         sources.append(source)
-    stages = tuple(compile_stage(stage.node, written, has_marks=True) for stage in part.stages)
+    stages = tuple(compile_stage(stage.node, written, has_watermarks=True) for stage in part.stages)
     if keeps_delays:
         pairs = zip(stages, part.stages, strict=True)
         stages = tuple(replace(stage, delay_ms=before.delay_ms) for stage, before in pairs)

@@ -78,11 +78,13 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
     moves_time = {
         root: _moves_time(readers.get(root, root), has_streams=has_streams) for root in roots
     }
-    has_marks = any(root in readers for root in roots)
+    has_watermarks = any(root in readers for root in roots)
     is_shared = shares_time([(root in readers, moves_time[root]) for root in roots])
 
     def source(root: Root) -> Source:
-        fuser = Fuser(root.topic.name, repartitions, has_marks=has_marks, shares_time=is_shared)
+        fuser = Fuser(
+            root.topic.name, repartitions, has_watermarks=has_watermarks, shares_time=is_shared
+        )
         behind = steps_in_task(root, repartitions)
         return Source(
             root,
@@ -97,7 +99,7 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
         number,
         tuple(map(source, roots)),
         stages=tuple(
-            compile_stage(step, repartitions, has_marks=has_marks, shares_time=is_shared)
+            compile_stage(step, repartitions, has_watermarks=has_watermarks, shares_time=is_shared)
             for step in with_side_stores(steps)
             if step.buffers
         ),
@@ -110,7 +112,7 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
 def _behind_inbox(part: SubTopology) -> SubTopology:
     """The views' task reads the gather topic, and what it has as its sources are channels."""
     root, inbox = gather_source([source.node for source in part.sources])
-    segment = Fuser(root.topic.name, {}, has_marks=True).fuse_source(root, is_repartition=True)
+    segment = Fuser(root.topic.name, {}, has_watermarks=True).fuse_source(root, is_repartition=True)
     return replace(
         part,
         sources=(Source(root, segment, is_repartition=True),),

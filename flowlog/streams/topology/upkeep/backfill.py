@@ -94,13 +94,13 @@ def compile_path(sub_topology: SubTopology, source: Source, names: Collection[st
 
     root = pruned(origin)
     assert root is not None, names
-    has_marks = any(source.is_repartition for source in sub_topology.sources)
-    fuser = Fuser(f"backfill {source.topic.name}", repartitions, has_marks=has_marks)
+    has_watermarks = any(source.is_repartition for source in sub_topology.sources)
+    fuser = Fuser(f"backfill {source.topic.name}", repartitions, has_watermarks=has_watermarks)
     fuser.skips_old_events = False
     if root.decodes_stream:
         assert isinstance(root, SourceNode), root.name
-        # Where marks move the time, it stands still until the end, and no record is late.
-        moves_time = not has_marks and any(node.time.affects_results for node in targets)
+        # Where watermarks move the time, it stands still until the end, and no record is late.
+        moves_time = not has_watermarks and any(node.time.affects_results for node in targets)
         segment = fuser.fuse_source(root, moves_time=moves_time)
     else:
         segment = fuser.fuse_results(root)

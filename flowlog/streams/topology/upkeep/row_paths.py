@@ -21,11 +21,11 @@ def compile_rows(sub_topology: SubTopology, table: StoreNode, steps: Collection[
     """The code that carries updates of a table to these of its children, and to no others."""
     own = table.as_updates()
     own.children = [child for child in table.children if child in steps]
-    has_marks = any(source.is_repartition for source in sub_topology.sources)
+    has_watermarks = any(source.is_repartition for source in sub_topology.sources)
     repartitions = sub_topology.destinations
     name = f"rows of {table.name} for {', '.join(child.name for child in own.children)}"
     return Fuser(
-        name, repartitions, has_marks=has_marks, shares_time=sub_topology.shares_time
+        name, repartitions, has_watermarks=has_watermarks, shares_time=sub_topology.shares_time
     ).fuse_updates(own)
 
 

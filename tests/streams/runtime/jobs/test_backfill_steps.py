@@ -246,12 +246,12 @@ def test_only_the_time_of_a_new_window_is_that_of_its_backfill(start, monkeypatc
     assert (run.task.stream_time_ms, share.incomplete) == (-1, {"new", "windows"})
 
 
-def test_the_marks_of_a_writer_name_the_topic_that_it_backfills(start):
+def test_the_watermarks_of_a_writer_name_the_topic_that_it_backfills(start):
     run = start(rekeyed(), FIRST)
     share = due(run, 5)
-    assert run.task.progress.marks.backfilled == {KEYED}
+    assert run.task.progress.watermarks.backfilled == {KEYED}
     share.set_range(5, 5)
-    assert run.task.progress.marks.backfilled == set()
+    assert run.task.progress.watermarks.backfilled == set()
 
 
 def test_a_table_behind_a_new_key_is_complete_when_it_has_all_that_the_writers_sent(start):
@@ -359,7 +359,7 @@ def test_a_new_task_of_an_aggregate_first_reads_what_its_parent_has_left(start):
     share.start()
     left = [Backfill(topic, ("accounts",), 0, END_UNKNOWN, 0) for topic in (EVENTS, OUTCOMES)]
     assert (share.pending, share.holds_input, share.ranges) == (left, True, ())
-    assert (share.incomplete >= {"accounts", "new"}, task.progress.marks.backfilled) == (
+    assert (share.incomplete >= {"accounts", "new"}, task.progress.watermarks.backfilled) == (
         True,
         set(),
     )

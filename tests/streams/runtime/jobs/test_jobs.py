@@ -227,7 +227,7 @@ class Story:
 
 
 def progress_of(task):
-    """Without the offsets in repartition topics, which grow by the marks of each new worker."""
+    """Without the offsets in repartition topics, which grow by the watermarks of each new worker."""
     fields = task.shares.position_fields()
     fields["backfills"] = [
         one if one.topic in task.external_topics else one.end_offset == END_UNKNOWN

@@ -31,10 +31,10 @@ class Recorder:
         self.sent.append((topic, partition, list(rows)))
 
 
-def test_rows_are_signed_and_sent_once_before_the_marks() -> None:
+def test_rows_are_signed_and_sent_once_before_the_watermarks() -> None:
     outputs, sender = Outputs(lambda *_: None), Recorder()
     outputs.sign("t", b"!")
-    outputs.add_to("t", 1, [(None, b"mark", 5)])
+    outputs.add_to("t", 1, [(None, b"watermark", 5)])
     outputs.add_to("t", 2, [])
     for value in (b"v", None):
         outputs.append_to("t")((b"k", value, 5, None, None))
@@ -42,7 +42,7 @@ def test_rows_are_signed_and_sent_once_before_the_marks() -> None:
     outputs.drain(sender)
     assert sender.sent == [
         ("t", [(b"k", b"v!", 5, None, None), (b"k", b"!", 5, None, None)]),
-        ("t", 1, [(None, b"mark", 5)]),
+        ("t", 1, [(None, b"watermark", 5)]),
     ]
 
 

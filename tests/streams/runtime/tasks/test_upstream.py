@@ -6,7 +6,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.progress import inputs
-from flowlog.streams.progress.marks import BUSY, HOLDING, IDLE, pack_mark
+from flowlog.streams.progress.watermarks import BUSY, HOLDING, IDLE, pack_watermark
 from flowlog.streams.runtime.timekeeper import log_alerts
 from flowlog.streams.topology.topology import TaskId
 from tests.streams.sandbox import Sandbox
@@ -32,8 +32,8 @@ def test_a_writer_that_stalls_windows_is_named(
         sandbox.start()
         [task] = [task for task in sandbox.running().values() if task.stores]
         for now_s, ahead_ms in (0, 500), (29, 500), (31, 500), (70, 900), (110, 2_000):
-            for mark in pack_mark(0, ahead_ms, BUSY), pack_mark(1, time_ms, state):
-                sandbox.write(task.topics[0], (None, mark, 0, None, None))
+            for watermark in pack_watermark(0, ahead_ms, BUSY), pack_watermark(1, time_ms, state):
+                sandbox.write(task.topics[0], (None, watermark, 0, None, None))
             sandbox.process(task, limit=2)
             task.progress.check(now_s, may_idle=False, is_draining=False)
             log_alerts(task)

@@ -198,7 +198,7 @@ def _busy_topics(
             is_own = part.topic in topology.own_topics()
             if any(
                 message.key() is not None or not is_own for message in records
-            ):  # A mark has no key.
+            ):  # A watermark has no key.
                 busy.add(part.topic)
     return busy
 

@@ -16,8 +16,8 @@ from flowlog.client.bounded import BoundedReader
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.control.creating import wait_for_ids
 from flowlog.streams.ports import Admin, AdminTransaction
-from flowlog.streams.progress.marks import carried_writer, signature, take_signature
 from flowlog.streams.progress.merged_input import unpack_done
+from flowlog.streams.progress.watermarks import carried_writer, signature, take_signature
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs, expiry_header
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
 from flowlog.streams.stored.start_position import start_position
@@ -78,7 +78,7 @@ class TaskSplit:
         return self._positions.get((topic.name, number))
 
     def _carry(self, part: Partition) -> None:
-        """Append the unprocessed records again, by key. Their writers' marks no longer hold."""
+        """Append the unprocessed records again, by key. Their writers' watermarks no longer hold."""
         old = self._positions.get((part.topic, part.number), TaskPosition())
         held = self._ranges[part]
         done = unpack_done(old.done.get(part.topic, ""), old.offset)

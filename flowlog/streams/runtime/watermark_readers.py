@@ -1,10 +1,9 @@
 """Rolling upgrades: decides whether a worker's tasks may combine their progress reports.
 
-A *mark* is a record that tells the readers of a repartition topic how far its writer has come. A *joint
-mark* does so for several writers; see `progress/joint_marks`.
+A *joint watermark* stands for several writers; see `progress/joint_watermarks`.
 
-A worker of 0.2.0 hears only one writer of a joint mark, and would wait for the others. So each task
-sends its own marks while such a worker has made the last commit of any task with repartition topics.
+A worker of 0.2.0 hears only one writer of a joint watermark, and would wait for the others. So each task
+sends its own watermarks while such a worker has made the last commit of any task with repartition topics.
 """
 
 from __future__ import annotations
@@ -24,8 +23,8 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 CHECK_S: Final = 5.0
 
 
-class MarkReaders:
-    """A check whether all workers can read combined watermark records (joint marks).
+class WatermarkReaders:
+    """A check whether all workers can read joint watermarks.
 
     Used by the task thread only.
     """
@@ -42,16 +41,16 @@ class MarkReaders:
         self._next_check_s = -inf
 
     @property
-    def take_joint_marks(self) -> bool:
-        """Whether tasks may send joint marks.
+    def take_joint_watermarks(self) -> bool:
+        """Whether tasks may send joint watermarks.
 
-        Not at a rebuild's switch, which waits until no task repeats a mark.
+        Not at a rebuild's switch, which waits until no task repeats a watermark.
         """
         return self._are_current and not self._context.guard.drain_request
 
     def maybe_check(self, tasks: Collection[Task], now_s: float) -> None:
         """Check the other workers if that is due. Called periodically with the running tasks."""
-        if now_s < self._next_check_s or not any(task.progress.marks.sent for task in tasks):
+        if now_s < self._next_check_s or not any(task.progress.watermarks.sent for task in tasks):
             return
         self._next_check_s = now_s + CHECK_S
         try:
@@ -61,7 +60,7 @@ class MarkReaders:
             return
         if self._are_current and not are_current:
             for task in tasks:
-                task.progress.needs_commit |= task.progress.marks.repeat()
+                task.progress.needs_commit |= task.progress.watermarks.repeat()
         self._are_current = are_current
 
     def _runs_all(self, tasks: Collection[Task]) -> bool:
@@ -74,7 +73,7 @@ class MarkReaders:
         topics = {topic for part in self._parts for topic in part.topics}
         positions = self._context.quick_admin.positions(self._context.app)
         return all(
-            position.reads_joint_marks
+            position.reads_joint_watermarks
             for (topic, _), position in positions.items()
             if topic in topics
         )

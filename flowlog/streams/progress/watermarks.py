@@ -1,25 +1,25 @@
-"""The format of marks: watermark records in a repartition topic.
+"""The format of the watermarks in a repartition topic.
 
 With them a task tells the topic's readers its stream time, which is how far it is in event time.
 
 Records alone cannot tell a reader that: a writer may have none for the reader's partition, or may
 be far behind. Suppose that tasks A and B write the topic, and both are `BUSY`:
 
-    the reader gets        A       B       its stream time
-    marks of A and B       10:00   10:00   10:00
-    a record of A, 10:07   10:00   10:00   10:00    only marks move time
-    a mark of A            10:07   10:00   10:00    B may still send earlier records
-    a record of B, 10:02   10:07   10:00   10:00    so this one is not late
-    a mark of B            10:07   10:05   10:05    the slowest writer's time
+    the reader gets         A       B       its stream time
+    watermarks of A and B   10:00   10:00   10:00
+    a record of A, 10:07    10:00   10:00   10:00    only watermarks move time
+    a watermark of A        10:07   10:00   10:00    B may still send earlier records
+    a record of B, 10:02    10:07   10:00   10:00    so this one is not late
+    a watermark of B        10:07   10:05   10:05    the slowest writer's time
 
-A mark is a record without a key, which each writer sends to every partition between its records:
+A watermark is a record without a key, which each writer sends to every partition between its records:
 
     writer, uint32 | its stream time in ms, int64 | format, 4 bits | state, 4 bits
 
-The format counts from `UNNUMBERED`. The mark's timestamp is the time up to which the writer has
+The format counts from `UNNUMBERED`. The watermark's timestamp is the time up to which the writer has
 processed its input.
 
-A *joint mark* is that of the slowest of several writers in the same state. A header names them all:
+A *joint watermark* is that of the slowest of several writers in the same state. A header names them all:
 
     the stream time of the fastest, int64 | a bit for each writer, from the last byte's lowest
 
@@ -53,7 +53,7 @@ HOLDING: Final = 3
 FILTERING: Final = 5
 """The writer has input, but has sent none of it for the whole `wait`.
 
-The mark's timestamp is the time of that input.
+The watermark's timestamp is the time of that input.
 """
 
 UNKNOWN_WRITER: Final = 2**16 - 1
@@ -69,23 +69,23 @@ AHEAD_HEADER: Final = ("flowlog.ahead", b"1")
 
 JOINT_HEADER: Final = "flowlog.writers"
 
-_MARK: Final = struct.Struct(">IqB")
+_WATERMARK: Final = struct.Struct(">IqB")
 _SIGNATURE: Final = struct.Struct(">4sH")
 _MAGIC: Final = b"\0flw"
 _TIME: Final = struct.Struct(">q")
 
-pack_mark = _MARK.pack
+pack_watermark = _WATERMARK.pack
 
 
-def read_mark(mark: bytes) -> tuple[int, int, int]:
-    """Decode a mark's value into writer, time and state. Raises NewerFormatError."""
-    if newer := mark[12] >> 4:
-        check_format(UNNUMBERED + newer, "a mark in a repartition topic")
-    return _MARK.unpack(mark)
+def read_watermark(watermark: bytes) -> tuple[int, int, int]:
+    """Decode a watermark's value into writer, time and state. Raises NewerFormatError."""
+    if newer := watermark[12] >> 4:
+        check_format(UNNUMBERED + newer, "a watermark in a repartition topic")
+    return _WATERMARK.unpack(watermark)
 
 
-class Mark(NamedTuple):
-    """A decoded mark, of one writer or of several.
+class Watermark(NamedTuple):
+    """A decoded watermark, of one writer or of several.
 
     writers: a bit for each. time_ms, latest_ms: the least and the greatest of their times.
     """
@@ -96,7 +96,7 @@ class Mark(NamedTuple):
     state: int
 
 
-def mark_in(message: Any) -> Mark:
+def watermark_in(message: Any) -> Watermark:
     """What a message without a key says. Raises NewerFormatError."""
     headers = message.headers()
     is_joint = headers and headers[0][0] == JOINT_HEADER
@@ -104,16 +104,18 @@ def mark_in(message: Any) -> Mark:
 
 
 @lru_cache(maxsize=256)  # Each of a worker's readers gets the same bytes.
-def _decode(value: bytes, joint: bytes) -> Mark:
-    number, time_ms, state = read_mark(value)
+def _decode(value: bytes, joint: bytes) -> Watermark:
+    number, time_ms, state = read_watermark(value)
     state = state if state in (IDLE, HOLDING, FILTERING) else BUSY
     if not joint:
-        return Mark(1 << number, time_ms, time_ms, state)
-    return Mark(int.from_bytes(joint[_TIME.size :]), time_ms, _TIME.unpack_from(joint)[0], state)
+        return Watermark(1 << number, time_ms, time_ms, state)
+    return Watermark(
+        int.from_bytes(joint[_TIME.size :]), time_ms, _TIME.unpack_from(joint)[0], state
+    )
 
 
 def joint_headers(writers: int, latest_ms: int) -> Headers:
-    """The headers of a joint mark of these writers."""
+    """The headers of a joint watermark of these writers."""
     bits = writers.to_bytes((writers.bit_length() + 7) // 8)
     return [(JOINT_HEADER, _TIME.pack(latest_ms) + bits)]
 

@@ -1,9 +1,10 @@
-"""Combines the watermark records (marks) that a worker's tasks send to a repartition topic.
+"""Combines the watermarks that a worker's tasks send to a repartition topic.
 
-So the number of marks in one commit grows with the partitions, and not with their square.
+So the number of watermarks in one commit grows with the partitions, and not with their square.
 
-Writers in the same state, and at nearly the same time, share a mark. Readers then take each of them to be
-as far as the slowest. The others are told so, and report again soon: the slowest may have moved on.
+Writers in the same state, and at nearly the same time, share a watermark. Readers then take each of
+them to be as far as the slowest. The others are told so, and report again soon: the slowest may have
+moved on.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from .marks import HOLDING, IDLE, joint_headers, pack_mark
+from .watermarks import HOLDING, IDLE, joint_headers, pack_watermark
 
 SPREAD_MS: Final = 5_000
-"""Readers sort a mark after the records of all its writers. One far ahead would hold the others up."""
+"""Readers sort a watermark after the records of all its writers. One far ahead would hold the others up."""
 
 
 class Report(NamedTuple):
@@ -30,16 +31,16 @@ class Report(NamedTuple):
     note_understated: Callable[[str], None]
 
 
-class JointMarks:
-    """A combiner of the watermark records (marks) that a worker's tasks send in one commit."""
+class JointWatermarks:
+    """A combiner of the watermarks that a worker's tasks send in one commit."""
 
     def __init__(self) -> None:
         self._reports = defaultdict[tuple[str, int], list[Report]](list)
 
     def add(self, topic: str, state: int, report: Report) -> None:
-        """Collect a writer's mark.
+        """Collect a writer's watermark.
 
-        A writer that is `HOLDING` must send its own mark: it does not report again.
+        A writer that is `HOLDING` must send its own watermark: it does not report again.
         """
         assert state != HOLDING
         self._reports[topic, state].append(report)
@@ -62,7 +63,7 @@ def _groups(reports: Sequence[Report]) -> Iterator[list[Report]]:
 
 
 def _is_near(report: Report, first: Report) -> bool:
-    """Whether a report is close enough to the first of a group to share its mark.
+    """Whether a report is close enough to the first of a group to share its watermark.
 
     The first must be the slowest in both times, so that it need not report again.
     """
@@ -80,5 +81,5 @@ def _row(topic: str, state: int, group: Sequence[Report]) -> Any:
         if state != IDLE and report[:2] != slowest[:2]:
             report.note_understated(topic)
     headers = joint_headers(writers, latest_ms) if len(group) > 1 else None
-    mark = pack_mark(slowest.number, slowest.time_ms, state)
-    return None, mark, max(0, slowest.processed_ms), headers, None
+    watermark = pack_watermark(slowest.number, slowest.time_ms, state)
+    return None, watermark, max(0, slowest.processed_ms), headers, None

@@ -1,4 +1,4 @@
-"""The marks that a task writes to its repartition topics."""
+"""The watermarks that a task writes to its repartition topics."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from unittest.mock import Mock
 import pytest
 
 import flowlog as fl
-from flowlog.streams.progress.marks import (
+from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.progress.watermarks import (
     BUSY,
     IDLE,
-    read_mark,
+    read_watermark,
 )
-from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import TaskId
 from tests.streams.sandbox import Sandbox
@@ -36,17 +36,17 @@ def start(*, joins: bool) -> tuple[Sandbox, Task, Task]:
 
 
 def commit(task: Task) -> list[tuple[int, int, int]]:
-    """Stream time, state and timestamp of each mark that a commit sends to partition 0."""
+    """Stream time, state and timestamp of each watermark that a commit sends to partition 0."""
     sender = Mock(send=lambda *_: ())
     task.flush()
     task.outputs.drain(sender)
     task.written(task.position())
     rows = [row for call in sender.send_to.mock_calls if call.args[1] == 0 for row in call.args[2]]
-    return [(*read_mark(value)[1:], timestamp_ms) for _, value, timestamp_ms in rows]
+    return [(*read_watermark(value)[1:], timestamp_ms) for _, value, timestamp_ms in rows]
 
 
 @pytest.mark.parametrize("joins", [True, False])
-def test_a_mark_is_written_when_it_says_something_new(joins: bool) -> None:
+def test_a_watermark_is_written_when_it_says_something_new(joins: bool) -> None:
     sandbox, task, _ = start(joins=joins)
     assert not task.is_dirty
     assert (commit(task), commit(task)) == ([(-1, BUSY, 0)], [])
@@ -64,13 +64,13 @@ def test_a_mark_is_written_when_it_says_something_new(joins: bool) -> None:
         assert (task.is_dirty, commit(task)) == (is_new, [(9, IDLE, 9)] * is_new)
 
 
-def test_a_task_that_has_finished_for_a_rebuild_repeats_its_marks() -> None:
+def test_a_task_that_has_finished_for_a_rebuild_repeats_its_watermarks() -> None:
     """Else a reader that moves during the switch waits for it until the switch times out."""
     _, task, _ = start(joins=True)
     task.note_end("in", 0)
     task.progress.finish(7, 100.0)
-    [mark] = commit(task)
+    [watermark] = commit(task)
     task.progress.finish(7, 99.9 + TIMING.repeat_s)
     assert not task.is_dirty
     task.progress.finish(7, 100.0 + TIMING.repeat_s)
-    assert (task.is_dirty, commit(task)) == (True, [mark])
+    assert (task.is_dirty, commit(task)) == (True, [watermark])

@@ -1,6 +1,6 @@
-"""Decides when a task sends watermark records (marks) to its repartition topics, and what they say.
+"""Decides when a task sends watermarks to its repartition topics, and what they say.
 
-Marks tell the downstream tasks how far this one is in event time.
+Watermarks tell the downstream tasks how far this one is in event time.
 """
 
 from __future__ import annotations
@@ -9,15 +9,15 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from .input_progress import AllInputs
-from .joint_marks import JointMarks, Report
-from .marks import BUSY, FILTERING, HOLDING, IDLE, pack_mark, signature
+from .joint_watermarks import JointWatermarks, Report
 from .plan import Plan, Saved, WrittenTopic
 from .stream_time import StreamTime
 from .upstream import Upstream
+from .watermarks import BUSY, FILTERING, HOLDING, IDLE, pack_watermark, signature
 
 
-class MarkOutput(Protocol):
-    """The interface to a task's buffer of outgoing records, to which marks are added."""
+class WatermarkOutput(Protocol):
+    """The interface to a task's buffer of outgoing records, to which watermarks are added."""
 
     def add_to(self, topic: str, partition: int, rows: Sequence[Any]) -> None: ...
 
@@ -53,8 +53,8 @@ class CallHold(NamedTuple):
     since_s: float
 
 
-class MarkWriter:
-    """The writer of one task's marks. They depend on what its upstream tasks report to it."""
+class WatermarkWriter:
+    """The writer of one task's watermarks. They depend on what its upstream tasks report to it."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class MarkWriter:
         upstream: Upstream,
         time: StreamTime | None,
         inputs: AllInputs,
-        output: MarkOutput,
+        output: WatermarkOutput,
         time_of_topic: Callable[[str], int | None],
     ) -> None:
         """`time_of_topic`: the `StepTime` before a topic, if a step gives its records earlier times."""
@@ -79,14 +79,14 @@ class MarkWriter:
         self.progress_topics = tuple(
             written.name for written in plan.writes if written.reports_progress
         )
-        """The topics whose marks also say how far the task has read its input."""
+        """The topics whose watermarks also say how far the task has read its input."""
         self.retimed: dict[str, int] = {}
         """The `progress_topics` whose records get other times from a step.
 
         Each maps to the time of its last record.
         """
         self.understated: set[str] = set()
-        """The topics whose last mark was a joint one that said less than the task could."""
+        """The topics whose last watermark was a joint one that said less than the task could."""
         self._plan = plan
         self._upstream = upstream
         self._time = time
@@ -101,7 +101,7 @@ class MarkWriter:
         self._processed_ms = -1
         self._loops: dict[str, StreamTime] = {}
         """The times that it reports to feedback topics, without their `loop_inputs`."""
-        self._marked: dict[str, tuple[int, int, int]] = {}
+        self._last_watermarks: dict[str, tuple[int, int, int]] = {}
         for written in plan.writes:
             topic = written.name
             sent_ms = saved.sent.get(written.name, -1)
@@ -150,11 +150,11 @@ class MarkWriter:
 
     @property
     def are_loops_outdated(self) -> bool:
-        """Whether the time or the silence of its input before a loop has changed since its mark."""
+        """Whether the time or the silence of its input before a loop has changed since its watermark."""
         return any(
             self._loops[written.name].now_ms > self.sent[written.name].time_ms
             or (
-                self._marked.get(written.name, (0, BUSY))[1] == BUSY
+                self._last_watermarks.get(written.name, (0, BUSY))[1] == BUSY
                 and self._is_idle_before(written)
             )
             for written in self._plan.writes
@@ -164,22 +164,24 @@ class MarkWriter:
         )
 
     def repeat(self) -> bool:
-        """Have the next commit write the marks even if they are unchanged; False if there are none."""
-        self._marked.clear()
+        """Have the next commit write the watermarks even if they are unchanged; False if there are none."""
+        self._last_watermarks.clear()
         return bool(self.sent)
 
     def write(
-        self, stream_time_ms: int, is_holding: Callable[[Any], bool], joint: JointMarks | None
+        self, stream_time_ms: int, is_holding: Callable[[Any], bool], joint: JointWatermarks | None
     ) -> None:
-        """Add the marks that have changed to the joint ones, or else to the output.
+        """Add the watermarks that have changed to the joint ones, or else to the output.
 
         `is_holding`: whether a step holds results back until time advances.
         """
         for written in self._plan.writes:
             topic = written.name
-            time_ms, state, processed_ms = marked = self._mark(written, stream_time_ms, is_holding)
-            if self._marked.get(topic) != marked or topic in self.understated:
-                self._marked[topic] = marked
+            time_ms, state, processed_ms = watermark = self._watermark(
+                written, stream_time_ms, is_holding
+            )
+            if self._last_watermarks.get(topic) != watermark or topic in self.understated:
+                self._last_watermarks[topic] = watermark
                 self.understated.discard(topic)
                 report = Report(processed_ms, time_ms, written.number, self.understated.add)
                 if joint is None or state == HOLDING or written.is_in_loop:
@@ -188,14 +190,18 @@ class MarkWriter:
                     joint.add(topic, state, report)
 
     def _write_alone(self, topic: str, state: int, report: Report) -> None:
-        row = None, pack_mark(report.number, report.time_ms, state), max(0, report.processed_ms)
+        row = (
+            None,
+            pack_watermark(report.number, report.time_ms, state),
+            max(0, report.processed_ms),
+        )
         for partition in range(self._plan.partition_counts[topic]):
             self._output.add_to(topic, partition, [row])
 
-    def _mark(
+    def _watermark(
         self, written: WrittenTopic, stream_time_ms: int, is_holding: Callable[[Any], bool]
     ) -> tuple[int, int, int]:
-        """The time, the state and the timestamp of the next mark for a topic."""
+        """The time, the state and the timestamp of the next watermark for a topic."""
         topic = written.name
         sent = self.sent[written.name]
         if loop := self._loops.get(topic):
@@ -249,7 +255,7 @@ class MarkWriter:
         return min(sent_ms, time.now_ms + max(0, sent_ms - time.latest_ms))
 
     def _state(self, written: WrittenTopic, stream_time_ms: int) -> int:
-        """The state that the next mark for a topic reports.
+        """The state that the next watermark for a topic reports.
 
         Input that has led to no record for the whole `wait` holds time back less, or not at all.
         """
@@ -289,7 +295,7 @@ class MarkWriter:
     def _processed_to_ms(self, topic: str, stream_time_ms: int) -> int:
         """The time up to which the input has been processed."""
         reads = self._plan.reads.values()
-        if self._plan.follows_marks and (
+        if self._plan.follows_watermarks and (
             any(read.is_in_loop for read in reads) or not any(read.is_sorted for read in reads)
         ):
             return stream_time_ms
