@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from flowlog.streams.topology.describe import describe
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .topology_apps import APPS
@@ -57,17 +57,17 @@ def _parts(sub_topology: SubTopology) -> Iterator[str]:
     for source in sub_topology.sources:
         how = " one by one" if source.is_one_by_one else ""
         yield f"  from {source.topic.name}{how}:"
-        yield from _code(source.segment)
+        yield from _code(source.chain)
     for stage in sub_topology.stages:
         yield f"  from {stage.node.name}, {type(stage.node).__name__}:"
-        yield from _code(stage.segment)
+        yield from _code(stage.chain)
 
 
-def _code(segment: Segment | None) -> Iterator[str]:
+def _code(chain: OperatorChain | None) -> Iterator[str]:
     """Without the first line, whose parameters are those that stand in the code, and the last."""
-    if segment is None:
+    if chain is None:
         yield "    nothing follows"
         return
-    steps = dict.fromkeys(node.name for node in segment.step_lines if node is not None)
+    steps = dict.fromkeys(node.name for node in chain.step_lines if node is not None)
     yield f"    # {', '.join(steps)}"
-    yield from segment.source.splitlines()[1:-1]
+    yield from chain.source.splitlines()[1:-1]

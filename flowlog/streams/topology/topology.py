@@ -35,8 +35,8 @@ from .graph.nodes import (
 from .graph.resources import DeclaredResource, Fakes, with_fakes
 from .graph.topics import Channel, Topic, TopicPattern, carrier_of
 from .graph.walks import in_order, reaches
+from .operator_chain import OperatorChain
 from .placement import Placement
-from .segment import Segment
 
 DELETES_KEPT_MS: Final = 86_400_000
 """How long a changelog keeps a delete, at least."""
@@ -87,7 +87,7 @@ Matches = tuple[Match | None, ...]
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """A step that buffers rows, and the generated code (segment), if any, that takes its results.
+    """A step that buffers rows, and the operator chain, if any, that takes its results.
 
     delay_ms: how far behind stream time its rows may be at a commit, because tables or joins of
         the same task held them back; None where no such step is before it, or time does not count.
@@ -95,25 +95,25 @@ class Stage:
     """
 
     node: OperatorNode | MapNode
-    segment: Segment | None
+    chain: OperatorChain | None
     delay_ms: int | None = None
     is_one_by_one: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A topic that a sub-topology reads, and the segment that runs on its messages.
+    """A topic that a sub-topology reads, and the operator chain that runs on its messages.
 
     is_repartition: written by this app only, trimmed after commits, with watermarks in it.
     is_one_by_one: finish each message before the next, which may read state that it changed.
     is_looked_up: its records update a table that other steps look values up in.
     moves_time: false for the rows of a table beside a stream.
     route: the repartition topic that it reads in place of its node's topic; see `input_routers`.
-    is_partial: its segment leaves out steps or checks each record; see `switched_off`.
+    is_partial: its chain leaves out steps or checks each record; see `switched_off`.
     """
 
     node: SourceNode | TableSourceNode
-    segment: Segment
+    chain: OperatorChain
     is_repartition: bool
     is_one_by_one: bool = False
     is_looked_up: bool = False
@@ -182,15 +182,15 @@ class SubTopology:
         return {written.node: written.destination for written in self.writes}
 
     @property
-    def segments(self) -> list[Segment]:
+    def chains(self) -> list[OperatorChain]:
         """The generated code of its entries and its stages."""
-        of_stages = (stage.segment for stage in self.stages if stage.segment is not None)
-        return [*(source.segment for source in self.entries), *of_stages]
+        of_stages = (stage.chain for stage in self.stages if stage.chain is not None)
+        return [*(source.chain for source in self.entries), *of_stages]
 
     @property
     def written_topics(self) -> list[str]:
         """The topics that its generated code writes, including repartition topics."""
-        topics = (topic for segment in self.segments for topic in segment.sinks.values())
+        topics = (topic for chain in self.chains for topic in chain.sinks.values())
         return list(dict.fromkeys(carrier_of(topic).name for topic in topics))
 
     @property
@@ -221,18 +221,18 @@ class SubTopology:
         They may if they get no other rows, read no other table, and no other step reads theirs.
         """
         after = {step}
-        others = [source.segment for source in self.entries]
+        others = [source.chain for source in self.entries]
         for stage in self.stages:
-            if stage.segment is None:
+            if stage.chain is None:
                 continue
             if stage.node not in after:
-                others.append(stage.segment)
-            elif any(table.has_store for table in stage.segment.lookups.values()):
+                others.append(stage.chain)
+            elif any(table.has_store for table in stage.chain.lookups.values()):
                 return set()
             else:
-                after.update(node for node, _ in stage.segment.stages.values())
-        fed = {node for segment in others for node, _ in segment.stages.values()} - {step}
-        read = {table for segment in others for table in segment.lookups.values()}
+                after.update(node for node, _ in stage.chain.stages.values())
+        fed = {node for chain in others for node, _ in chain.stages.values()} - {step}
+        read = {table for chain in others for table in chain.lookups.values()}
         if not after.isdisjoint(fed | read):
             return set()
         return after

@@ -163,6 +163,6 @@ def test_nothing_of_the_users_text_is_in_the_generated_code() -> None:
     topic: Any = app.topic("evil.import_os", value=str)
     app.stream(topic, name="raise-SystemExit", to=app.topic("out", value=str))(lambda v: v)
     [sub] = app.topology().sub_topologies
-    source = sub.sources[0].segment.source
+    source = sub.sources[0].chain.source
     assert "import_os" not in source
     assert "SystemExit" not in source

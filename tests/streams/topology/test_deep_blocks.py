@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 import flowlog as fl
-from flowlog.streams.topology.segment import BLOCK_PREFIX
+from flowlog.streams.topology.operator_chain import BLOCK_PREFIX
 
 
 def add_one(number: int) -> int:
@@ -44,4 +44,4 @@ def test_each_step_of_a_long_chain_answers_for_its_own_failure(function):
 
 def test_code_that_python_can_compile_stays_one_function():
     [part] = chain_of(add_one, 40).topology().sub_topologies
-    assert BLOCK_PREFIX not in part.sources[0].segment.source
+    assert BLOCK_PREFIX not in part.sources[0].chain.source

@@ -95,7 +95,7 @@ class FrameStep(Operator):
             for write in self.writers:
                 write(rows)
             return []
-        # With -1 as the record's time, the next segment checks each result's time as a new one.
+        # With -1 as the record's time, the next operator chain checks each result's time as a new one.
         records = self.results.records(table, latest_ms)
         return [(None, record, -1, None, stream_time_ms, None) for record in records]
 

@@ -308,7 +308,7 @@ class Backfills(Share):
     def _bind(self, backfill: Backfill) -> Callable[[Sequence[Any]], None]:
         task = self.task
         path = compile_path(task.sub_topology, self._sources[backfill.topic], backfill.targets)
-        run = task.pipeline.bind_silent(path.segment, path.origin, backfill.targets)
+        run = task.pipeline.bind_silent(path.chain, path.origin, backfill.targets)
         if (origin := path.origin).events:
             assert isinstance(origin, DeciderNode), origin.name
             return lambda messages: run(list(self._known_events(origin, messages)))

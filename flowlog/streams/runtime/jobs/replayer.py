@@ -1,7 +1,4 @@
-"""Retries a dead letter (a failed record) in the step that failed, and in the steps after it.
-
-A *segment* is a run of consecutive steps that is compiled into one generated function.
-"""
+"""Retries a dead letter (a failed record) in the step that failed, and in the steps after it."""
 
 from __future__ import annotations
 
@@ -31,12 +28,12 @@ from flowlog.streams.topology.code.switched_off import PartialFuser
 from flowlog.streams.topology.graph.names import is_outbox_topic, name_and_version, replay_topic
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.walks import reaches
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import Source, Topology
 from flowlog.streams.topology.upkeep.backfill import steps_left_out
 from flowlog.streams.topology.upkeep.replay import (
     gets_source_value,
-    replay_segment,
+    replay_chain,
     routes,
     steps_done,
 )
@@ -107,7 +104,7 @@ def _input_of_step(letter: Letter, topology: Topology, topic: str) -> str:
 class Replayer:
     """The part of a task that retries dead letters.
 
-    It compiles a step's segment at that step's first retry.
+    It compiles a step's operator chain at that step's first retry.
     """
 
     def __init__(
@@ -287,7 +284,7 @@ class Replayer:
         *,
         done: frozenset[Node],
     ) -> tuple[Callable[[Sequence[Any]], None], Any]:
-        """The segment that begins at the step, and the row for it."""
+        """The chain that begins at the step, and the row for it."""
         serde: Serde[Any] | None
         if given.value is UNSET and is_outbox_topic(given.topic):  # The step may have moved since.
             given = replace(given, value=letter.value)
@@ -314,7 +311,7 @@ class Replayer:
         run = self._bound(
             step,
             (form, done),
-            lambda: replay_segment(self._topology, self._sub_topology, step, serde, done),
+            lambda: replay_chain(self._topology, self._sub_topology, step, serde, done),
             given,
         )
         return run, (key, raw, given.time_ms, message, list(headers) or None)
@@ -323,15 +320,15 @@ class Replayer:
         self,
         step: Node,
         form: Hashable,
-        segment: Callable[[], Segment],
+        chain: Callable[[], OperatorChain],
         given: StepInput,
         topic: str = "",
     ) -> Callable[[Sequence[Any]], None]:
         key = step, (form, given.only)
         if key not in self._runs and given.only:
-            self._runs[key] = self._pipeline.bind_silent(segment(), step, given.only)
+            self._runs[key] = self._pipeline.bind_silent(chain(), step, given.only)
         elif key not in self._runs:
-            self._runs[key] = self._pipeline.bind_replay(segment(), step, topic)
+            self._runs[key] = self._pipeline.bind_replay(chain(), step, topic)
         return self._runs[key]
 
     def _late_downstream(self, step: Node, time_ms: int) -> str:

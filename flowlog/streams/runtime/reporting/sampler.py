@@ -23,7 +23,7 @@ from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.steps.async_stage import AsyncStage
 from flowlog.streams.runtime.steps.look_ahead import LookAhead
 from flowlog.streams.runtime.steps.stages import OperatorStage
-from flowlog.streams.topology.segment import STEP_NAMES
+from flowlog.streams.topology.operator_chain import STEP_NAMES
 from flowlog.streams.transports.direct.group_input import DirectInput
 from flowlog.streams.transports.kafka.group_reader import GroupReader
 

@@ -38,7 +38,7 @@ from flowlog.streams.stored.failures import DeferredError, skip_note
 from flowlog.streams.topology.graph.names import dlq_topic, failure_topic
 from flowlog.streams.topology.graph.nodes import MapNode, Node, StoreNode
 from flowlog.streams.topology.graph.nodes.empty_totals import excuses_failure, follows_total
-from flowlog.streams.topology.segment import Given
+from flowlog.streams.topology.operator_chain import Given
 from flowlog.streams.topology.upkeep.failed_rows import readable_row
 
 from .counters import Outcome, Tally

@@ -26,7 +26,7 @@ from flowlog.streams.topology.graph.walks import (
     skips_old_events,
     steps_from,
 )
-from flowlog.streams.topology.segment import Given
+from flowlog.streams.topology.operator_chain import Given
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.failed_rows import packed_topics, row_keys
 from flowlog.streams.topology.upkeep.replay import gets_source_value

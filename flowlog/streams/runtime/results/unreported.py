@@ -29,7 +29,7 @@ from flowlog.streams.operators.changing_rows.unreported import (
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import OnRetraction
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
-from flowlog.streams.topology.segment import Given
+from flowlog.streams.topology.operator_chain import Given
 
 from .failures import Failures, StoredError, excerpt, line_of_user
 

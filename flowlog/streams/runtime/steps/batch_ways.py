@@ -3,8 +3,7 @@
 They bypass the generated code, so they take only batches in which no record fails to decode or needs
 a closer look at its time. Any other batch goes the usual way, which also reports the errors.
 
-A *segment* is a run of consecutive steps that is compiled into one generated function. A *block* is a
-partial aggregate that crosses a repartition topic in place of many records.
+A *block* is a partial aggregate that crosses a repartition topic in place of many records.
 """
 
 from __future__ import annotations
@@ -60,16 +59,16 @@ class BatchWay:
     def __init__(
         self, pipeline: Pipeline, plan: BatchPlan, arguments: Mapping[str, Any], usual: Run
     ) -> None:
-        """`usual` runs the topic's segment, whose `Owner.time_arguments` are `arguments`."""
+        """`usual` runs the topic's operator chain, whose `Owner.time_arguments` are `arguments`."""
         self._pipeline = pipeline
         self._plan = plan
         self._usual = usual
         self._topic = plan.source.topic
-        segment = plan.source.segment
-        self._units = [arguments[name] for name in segment.units]
-        self._aheads = {owner: arguments[name] for name, owner in segment.aheads.items()}
+        operator_chain = plan.source.chain
+        self._units = [arguments[name] for name in operator_chain.units]
+        self._aheads = {owner: arguments[name] for name, owner in operator_chain.aheads.items()}
         self._sent: dict[str, SentTime] = {
-            topic.name: arguments[name] for name, topic in segment.clocks.items()
+            topic.name: arguments[name] for name, topic in operator_chain.clocks.items()
         }
         self._moves_time = arguments["leads"] or not plan.source.is_repartition
 

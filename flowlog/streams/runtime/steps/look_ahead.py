@@ -13,8 +13,7 @@ functions without `fl.Ctx`. Those functions are called here, once. When the task
 its generated code gets their recorded results. Other async steps start their calls only when the
 rows reach them; see `CallQueue`.
 
-A *segment* is a run of consecutive steps that is compiled into one generated function. A *stage* is
-a step that buffers rows, such as a table, a join or an async step.
+A *stage* is a step that buffers rows, such as a table, a join or an async step.
 """
 
 from __future__ import annotations
@@ -236,22 +235,22 @@ class LookAhead:
         return min(limit, self._ready_count)
 
     def replace(self, arguments: dict[str, Any], traces: TaskTraces | None) -> None:
-        """Change the arguments of the source's segment, so that it uses what was done ahead."""
+        """Change the arguments of the source's operator chain, so that it uses what was done ahead."""
         if traces is not None:
             self._traces = traces
             self._functions = {
                 step: traces.around(step, function) for step, function in self._functions.items()
             }
-        segment = self._source.segment
-        for name, node in segment.functions.items():
+        chain = self._source.chain
+        for name, node in chain.functions.items():
             if node in self._next:
                 arguments[name] = partial(self._recall, node)
-        for name, (node, _) in segment.stages.items():
+        for name, (node, _) in chain.stages.items():
             if node in self._stages:
                 arguments[name] = partial(self._gather, self._stages[node])
 
-    def run(self, segment: Callable[[Sequence[Any]], None], messages: Sequence[Any]) -> None:
-        """Run the source's segment over messages that are ready."""
+    def run(self, chain: Callable[[Sequence[Any]], None], messages: Sequence[Any]) -> None:
+        """Run the source's chain over messages that are ready."""
         for message in messages:
             self._current = seen = self._seen.popleft()
             assert seen.message is message, "the task takes its messages in the order of the buffer"
@@ -259,7 +258,7 @@ class LookAhead:
             for call in seen.calls.values():
                 call.caller.released_bytes += call.result_bytes
             self._ready_count -= 1
-            segment((message,))
+            chain((message,))
 
     def _recall(self, node: Node, _value: Any) -> Any:
         if node in self._current.errors:
@@ -323,10 +322,10 @@ class LookAhead:
 
     def _find_ways(self, parent: Node, stages: Mapping[Node, AsyncStage]) -> bool:
         """Note the steps after this one that lead to an async step; return whether there are any."""
-        segment = self._source.segment
-        in_segment = {*segment.functions.values(), *(node for node, _ in segment.stages.values())}
+        chain = self._source.chain
+        in_chain = {*chain.functions.values(), *(node for node, _ in chain.stages.values())}
         for node in parent.children:
-            if node not in in_segment or not _is_plain(node):
+            if node not in in_chain or not _is_plain(node):
                 continue
             if node in stages:
                 self._stages[node] = stages[node]

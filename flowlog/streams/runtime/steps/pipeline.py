@@ -1,14 +1,14 @@
 """Runs one task's records through the app's steps.
 
 A *stage* is a step that buffers rows: an operator with state, such as a table or a join, or an async step.
-A *segment* is the generated function for the stateless steps between a topic or stage and the next ones.
+The stateless steps between a topic or stage and the next ones form an operator chain.
 
-    messages --> segment --> stage --> segment --> stage --> segment --> outputs
+    messages --> chain --> stage --> chain --> stage --> chain --> outputs
                                |                     |
                                +------- flush -------+--> changelogs --> written --> stores
 
-`run` gives a batch to its topic's segment, which fills the buffers of the first stages. Each stage then
-gets a turn, in the order of the graph, and hands its results to the segment after it (`follow`).
+`run` gives a batch to its topic's chain, which fills the buffers of the first stages. Each stage then
+gets a turn, in the order of the graph, and hands its results to the chain after it (`follow`).
 In a `flush` each stage gets a last turn, and emits its changes. Those still pass through the later
 stages, so one commit has all effects of its input. `written` updates the stores once that is durable.
 
@@ -46,7 +46,7 @@ from flowlog.streams.stored.positions import OpenCalls, TaskPosition
 from flowlog.streams.topology.analysis.delays import outlasts_silence
 from flowlog.streams.topology.code.batch_plan import plan_batches
 from flowlog.streams.topology.graph.nodes import GlobalTableNode, MapNode, Node, OperatorNode
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import SubTopology, TaskId
 
 from .async_stage import AsyncStage
@@ -97,8 +97,8 @@ class Owner(Protocol):
     @property
     def shares(self) -> Holds: ...
 
-    def time_arguments(self, segment: Segment, topic: str) -> Mapping[str, Any]:
-        """What a segment needs to keep time. The topic is the one it reads; "" after a stage."""
+    def time_arguments(self, chain: OperatorChain, topic: str) -> Mapping[str, Any]:
+        """What a chain needs to keep time. The topic is the one it reads; "" after a stage."""
 
     def expects_records(self) -> bool:
         """Whether records in flight may still need a table's current rows."""
@@ -205,7 +205,7 @@ class Pipeline:
         self.migrated: dict[str, Flushed] = {}
         """By store, the rows that the next commit replaces."""
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
-        """The segment downstream of each stage; bound once all stages exist."""
+        """The chain downstream of each stage; bound once all stages exist."""
         self.list_paths = task_context.list_paths
         self._operators = OperatorStages(self, task_context, self.follow, self._drops)
         self._stages: dict[Node, TaskStage] = {
@@ -245,7 +245,7 @@ class Pipeline:
         self._flush_at = 0
         """The place in `_in_order` at which a flush that has waited for async calls goes on."""
         self._runs: dict[str, Callable[[Sequence[Any]], None]] = {}
-        """By input topic, its segment."""
+        """By input topic, its chain."""
         self._one_by_one = {
             source.topic.name for source in sub_topology.sources if source.is_one_by_one
         }
@@ -256,13 +256,13 @@ class Pipeline:
     def bind(self) -> None:
         """Connect the generated code to the stages, the outputs and the task's time."""
         for index, stage in enumerate(self.sub_topology.stages, 1):
-            run = self._bind(stage.segment, stage.node)
+            run = self._bind(stage.chain, stage.node)
             if stage.is_one_by_one:
                 run = partial(self._run_one_by_one, run, self._in_order[index:])
             self._followers[stage.node] = run
         for source in self.sub_topology.sources:
             topic = source.topic.name
-            self._runs[topic] = self._bind(source.segment, source.node, topic)
+            self._runs[topic] = self._bind(source.chain, source.node, topic)
         if self.views is not None:
             self._bind_channels()
         elif self.writer.traces is None:
@@ -272,7 +272,7 @@ class Pipeline:
         """Let the steps that read the channels take what the inbox emits."""
         [gather_topic] = self.sub_topology.topics
         runs = {
-            source.topic.name: self._bind(source.segment, source.node, gather_topic)
+            source.topic.name: self._bind(source.chain, source.node, gather_topic)
             for source in self.sub_topology.channels
         }
 
@@ -298,28 +298,28 @@ class Pipeline:
                 stage.operator.writers = writers_of(stage.node, self.outputs)
         if plan := plan_batches(self._task_context.topology, self.sub_topology):
             topic = plan.source.topic.name
-            arguments = self.owner.time_arguments(plan.source.segment, topic)
+            arguments = self.owner.time_arguments(plan.source.chain, topic)
             way = FrameWay if plan.frame_step else ColumnWay
             self._runs[topic] = way(self, plan, arguments, self._runs[topic]).run
             self.takes_columns = True
 
     def bind_silent(
         self,
-        segment: Segment,
+        chain: OperatorChain,
         origin: Node,
         targets: tuple[str, ...],
     ) -> Callable[[Sequence[Any]], None]:
-        """Bind a segment for records that only the targets of a backfill lack: `ctx.send` writes nothing."""
-        silent: dict[str, Any] = {"fail": self.writer.on_segment_failure(segment, origin, targets)}
-        for parameter, (_, serde) in segment.contexts.items():
+        """Bind a chain for records that only the targets of a backfill lack: `ctx.send` writes nothing."""
+        silent: dict[str, Any] = {"fail": self.writer.on_chain_failure(chain, origin, targets)}
+        for parameter, (_, serde) in chain.contexts.items():
             silent[parameter] = Ctx(serde, lambda *record: lambda: None)
-        return self._bind(segment, origin, replaced=silent)
+        return self._bind(chain, origin, replaced=silent)
 
     def bind_replay(
-        self, segment: Segment, step: Node, topic: str
+        self, chain: OperatorChain, step: Node, topic: str
     ) -> Callable[[Sequence[Any]], None]:
-        """Bind a segment for dead letters or stored rows, which no look-ahead has seen."""
-        return self._bind(segment, step, topic, looks_ahead=False)
+        """Bind a chain for dead letters or stored rows, which no look-ahead has seen."""
+        return self._bind(chain, step, topic, looks_ahead=False)
 
     def set_follower(self, node: Node, run: Callable[[Sequence[Any]], None]) -> None:
         """Replace the code that gets what a stage emits."""
@@ -623,19 +623,19 @@ class Pipeline:
 
     def _bind(
         self,
-        segment: Segment | None,
+        chain: OperatorChain | None,
         origin: Node,
         topic: str = "",
         replaced: Mapping[str, Any] | None = None,
         *,
         looks_ahead: bool = True,
     ) -> Callable[[Sequence[Any]], None]:
-        """Bind a segment to this task; the result runs it and advances stream time."""
-        if segment is None:
+        """Bind a chain to this task; the result runs it and advances stream time."""
+        if chain is None:
             return lambda rows: None
-        bound = segment
+        bound = chain
         arguments = {**bound.constants, **self.owner.time_arguments(bound, topic)}
-        arguments["fail"] = self.writer.on_segment_failure(bound, origin)
+        arguments["fail"] = self.writer.on_chain_failure(bound, origin)
         arguments["heartbeat"] = self._task_context.heartbeat
         arguments["dropped"] = self._drops.without_value
         arguments["missed_row"] = self._missed_rows.note

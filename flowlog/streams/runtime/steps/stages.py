@@ -2,8 +2,6 @@
 
 An *operator* has the logic and state of a table or join. Its stage feeds it rows and stream time,
 passes on its results, and flushes it at a commit.
-
-A *segment* is a run of consecutive steps that is compiled into one generated function.
 """
 
 from __future__ import annotations
@@ -46,14 +44,14 @@ from .late_records import LateRecords
 from .old_records import OldRecords
 
 Continue = Callable[[Sequence[Any]], None]
-"""Runs the segment after a stage over rows."""
+"""Runs the chain after a stage over rows."""
 
 Late = Callable[[Sequence[Row]], None]
 """Handles late rows."""
 
 
 class TaskStage(Protocol):
-    """A step that buffers rows. Upstream segments fill `inputs`, one list per side."""
+    """A step that buffers rows. Upstream operator chains fill `inputs`, one list per side."""
 
     inputs: Sequence[list[Any]]
 

@@ -31,7 +31,7 @@ from flowlog.streams.runtime.results.small_letters import smaller_letter
 from flowlog.streams.runtime.results.step_inputs import HAS_EFFECTS, StepInputs
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.topics import Topic, subclass_watch
-from flowlog.streams.topology.segment import Given, Segment
+from flowlog.streams.topology.operator_chain import Given, OperatorChain
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 if TYPE_CHECKING:
@@ -150,17 +150,17 @@ class StepWriter:
 
         return fail
 
-    def on_segment_failure(
-        self, segment: Segment, origin: Node, only: tuple[str, ...] = ()
+    def on_chain_failure(
+        self, chain: OperatorChain, origin: Node, only: tuple[str, ...] = ()
     ) -> Callable[..., None]:
         """The `fail` of generated code. `origin`: the step whose records the code runs on."""
 
         def fail(error: Exception, message: Any, row: Any = None) -> None:
             trace = error.__traceback__
             given = None
-            if trace is not None and trace.tb_frame.f_code.co_filename == segment.filename:
-                given = segment.given_at(trace, message)
-            step = segment.step_of(trace)
+            if trace is not None and trace.tb_frame.f_code.co_filename == chain.filename:
+                given = chain.given_at(trace, message)
+            step = chain.step_of(trace)
             serde = origin.value_serde
             self.failures.handle(error, step, message, row, serde, given or HAS_EFFECTS, only=only)
 

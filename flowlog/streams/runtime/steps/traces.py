@@ -6,8 +6,6 @@ are children of it. What a table or another operator emits gets a span `emit STE
 the trace of its record, or of the last record of its key since the last commit.
 
 An update does not link to all its records, because their number has no bound.
-
-A *segment* is a run of consecutive steps that is compiled into one generated function.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ from flowlog.streams.operators.rows import ROW_KEY, ROW_MESSAGE
 from flowlog.streams.progress.watermarks import HEADER
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import SubTopology
 from flowlog.tracing import attributes, context_in, with_context
 
@@ -102,22 +100,22 @@ class TaskTraces:
             return with_context(headers)
         return with_context(headers, self.context_of(step, None, message))
 
-    # Segments
+    # Operator chains
 
-    def wrap_arguments(self, segment: Segment, arguments: dict[str, Any]) -> None:
+    def wrap_arguments(self, chain: OperatorChain, arguments: dict[str, Any]) -> None:
         """Replace what the generated code calls."""
         arguments["fail"] = partial(_fail, arguments["fail"])
-        for name, step in segment.functions.items():
+        for name, step in chain.functions.items():
             arguments[name] = self.around(step, arguments[name])
-        for name in segment.sinks:
+        for name in chain.sinks:
             arguments[name] = partial(_write, arguments[name])
-        for name, (step, _) in segment.stages.items():
+        for name, (step, _) in chain.stages.items():
             arguments[name] = partial(self._gather, step, arguments[name])
 
     def row_by_row(self, run: Run, origin: Node, *, reads_topic: bool) -> Run:
-        """Wrap a segment, so that it runs each row within its span.
+        """Wrap a chain, so that it runs each row within its span.
 
-        `origin`: the step whose rows the segment gets, unless it reads a topic.
+        `origin`: the step whose rows the chain gets, unless it reads a topic.
         """
         return (
             partial(self._run_messages, run)

@@ -42,7 +42,7 @@ from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.calls import acts_on_new_events
 from flowlog.streams.topology.analysis.progress import plan_progress
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import SubTopology, TaskId
 from flowlog.streams.topology.upkeep.row_paths import compile_rows
 
@@ -451,8 +451,8 @@ class Task:
         self, table: StoreNode, steps: Collection[Node]
     ) -> Callable[[Sequence[Any]], None]:
         """The function that hands updates of a table to some of the steps after it."""
-        segment = compile_rows(self.sub_topology, table, steps)
-        return self.pipeline.bind_replay(segment, table, "")
+        chain = compile_rows(self.sub_topology, table, steps)
+        return self.pipeline.bind_replay(chain, table, "")
 
     def expects_records(self) -> bool:
         """Whether in-flight records may still need the current rows of this task's tables."""
@@ -466,15 +466,15 @@ class Task:
         """The likely reason why a record with this time is late."""
         return self.progress.hindrances.why_late(time_ms)
 
-    def time_arguments(self, segment: Segment, topic: str) -> dict[str, Any]:
+    def time_arguments(self, chain: OperatorChain, topic: str) -> dict[str, Any]:
         """What generated code needs to keep and check time. `topic`: its input; "" after a stage."""
         arguments: dict[str, Any] = self.progress.time_functions(topic)
         arguments["set_aside"] = self.times.set_aside
         arguments["version"] = lambda: (self.stream_time_ms, self._stamp.number)
-        for parameter, written in segment.clocks.items():
+        for parameter, written in chain.clocks.items():
             arguments[parameter] = self.progress.watermarks.sent[written.name]
-        for parameter, owner in segment.aheads.items():
+        for parameter, owner in chain.aheads.items():
             arguments[parameter] = self.times.ahead_check(owner)
-        for parameter, step in segment.units.items():
+        for parameter, step in chain.units.items():
             arguments[parameter] = self.times.unit_check(step)
         return arguments

@@ -26,7 +26,7 @@ from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.time_units import MODERN_MS, YEAR_MS, is_in_seconds, time_text, unit_advice
 from flowlog.streams.topology.analysis.delays import is_awaited
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.segment import Gate
+from flowlog.streams.topology.operator_chain import Gate
 from flowlog.streams.topology.topology import Source
 
 if TYPE_CHECKING:

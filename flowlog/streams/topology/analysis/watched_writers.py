@@ -138,7 +138,7 @@ def _topics_behind(topology: Topology, topic: str, own_inputs: Mapping[int, set[
 def _topics_written_by(part: SubTopology) -> set[str]:
     """The topics that its steps write, with `to=`, `late=` or a `ctx.send` that names the topic."""
     names = set(part.written_topics)
-    steps = [step for segment in part.segments for step, _ in segment.contexts.values()]
+    steps = [step for chain in part.chains for step, _ in chain.contexts.values()]
     for step in (*steps, *(stage.node for stage in part.stages)):
         if step.late_topic is not None:
             names.add(step.late_topic.name)

@@ -115,7 +115,7 @@ def plan_batches(topology: Topology, sub_topology: SubTopology) -> BatchPlan | N
 
 
 def _is_plain(source: Source) -> bool:
-    """Whether its segment only decodes the records before the steps get them."""
+    """Whether its chain only decodes the records before the steps get them."""
     root = source.node
     topic = source.topic
     is_converted = any(

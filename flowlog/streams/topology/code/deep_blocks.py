@@ -1,4 +1,4 @@
-"""Rearranges the lines of a segment whose blocks are nested more deeply than Python allows.
+"""Rearranges the lines of an operator chain whose blocks are nested more deeply than Python allows.
 
 Each step's lines are nested in those of the step before it, and Python compiles only about 20 levels
 of `for` and `try`, and 100 of indentation. So the body of a deep block becomes a function within
@@ -11,7 +11,7 @@ import symtable
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from flowlog.streams.topology.segment import BLOCK_PREFIX
+from flowlog.streams.topology.operator_chain import BLOCK_PREFIX
 
 _INDENT: Final = "    "
 _RUN_BODY_LEVEL: Final = 2

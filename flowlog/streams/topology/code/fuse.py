@@ -1,4 +1,4 @@
-"""Generates Python code that fuses consecutive steps into one function, a *segment*.
+"""Generates Python code that fuses consecutive steps into one function, an operator chain.
 
 That is a loop over a batch of records, with the calls of the user's functions in its body.
 
@@ -77,7 +77,7 @@ from flowlog.streams.topology.graph.walks import (
     has_state,
     leads_to_state,
 )
-from flowlog.streams.topology.segment import UNREAD, InputNames, Segment
+from flowlog.streams.topology.operator_chain import UNREAD, InputNames, OperatorChain
 from flowlog.streams.windows.kinds import HoppingWindow
 
 from .time_code import TimeWriter
@@ -103,7 +103,7 @@ _FAIL_WITH_ROW: Final = "fail(error, message, (key, value, time))"
 
 
 class Fuser(TimeWriter):
-    """The code generator for one segment: consecutive steps that are fused into one function."""
+    """The code generator for one operator chain: consecutive steps that are fused into one function."""
 
     skips_old_events = True
     """Whether an aggregate's replayed events go only to the branches with state."""
@@ -144,7 +144,7 @@ class Fuser(TimeWriter):
         is_repartition: bool = False,
         moves_time: bool = True,
         route: str = "",
-    ) -> Segment:
+    ) -> OperatorChain:
         """`run(messages, stream_time) -> stream_time` over messages of one partition.
 
         `is_repartition`: among the messages are watermarks, which have no key.
@@ -233,13 +233,13 @@ class Fuser(TimeWriter):
         self._end_of_run()
         return self._finish()
 
-    def fuse_stage(self, node: Node) -> Segment:
+    def fuse_stage(self, node: Node) -> OperatorChain:
         """The code that runs on whatever a step that gathers emits."""
         if isinstance(node, OperatorNode) and not node.emits_results:
             return self.fuse_updates(node)
         return self.fuse_results(node)
 
-    def fuse_updates(self, table: OperatorNode) -> Segment:
+    def fuse_updates(self, table: OperatorNode) -> OperatorChain:
         """`run(updates, stream_time)` over what a table emits."""
         self._step = table
         self._fail = _FAIL_WITH_ROW
@@ -279,7 +279,7 @@ class Fuser(TimeWriter):
         self._end_of_run()
         return self._finish()
 
-    def fuse_results(self, node: Node) -> Segment:
+    def fuse_results(self, node: Node) -> OperatorChain:
         """`run(rows, stream_time)` over the results of a step that gathers."""
         self._step = node
         self._fail = _FAIL_WITH_ROW

@@ -1,8 +1,6 @@
 """Generates an app's code without some of its steps, such as those that a rebuild need not run.
 
 The app's topics, tasks and stores stay the same.
-
-A *segment* is a run of consecutive steps that is compiled into one generated function.
 """
 
 from __future__ import annotations
@@ -13,7 +11,7 @@ from typing import Any
 
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.topics import Topic
-from flowlog.streams.topology.segment import InputNames, Segment
+from flowlog.streams.topology.operator_chain import InputNames, OperatorChain
 from flowlog.streams.topology.topology import Source, Stage, SubTopology, Topology
 
 from .fuse import Fuser
@@ -31,19 +29,19 @@ def without_steps(topology: Topology, off: frozenset[Node], checks: RecordChecks
             return source
         fuser = PartialFuser(source.topic.name, topology, sub, off, checks)
         is_unused = source.node in off and not source.is_repartition
-        segment = fuser.fuse_nothing() if is_unused else fuser.fuse_input(source)
+        chain = fuser.fuse_nothing() if is_unused else fuser.fuse_input(source)
         return replace(
             source,
-            segment=segment,
-            is_partial=segment.source != source.segment.source or source.is_partial,
+            chain=chain,
+            is_partial=chain.source != source.chain.source or source.is_partial,
         )
 
     def stage_of(sub: SubTopology, stage: Stage) -> Stage:
         node = stage.node
         fuser = PartialFuser(stage.node.name, topology, sub, off, checks)
-        if stage.segment is None or node in off:
-            return replace(stage, segment=None)
-        return replace(stage, segment=fuser.fuse_stage(node))
+        if stage.chain is None or node in off:
+            return replace(stage, chain=None)
+        return replace(stage, chain=fuser.fuse_stage(node))
 
     parts = tuple(
         replace(
@@ -58,7 +56,7 @@ def without_steps(topology: Topology, off: frozenset[Node], checks: RecordChecks
 
 
 class PartialFuser(Fuser):
-    """A code generator that writes a compiled app's segment again, without the steps in `off`."""
+    """A code generator that writes a compiled app's chain again, without the steps in `off`."""
 
     def __init__(
         self,
@@ -81,7 +79,7 @@ class PartialFuser(Fuser):
             source.topic.name for sub in parts for source in sub.entries if source.node in off
         }
 
-    def fuse_input(self, source: Source) -> Segment:
+    def fuse_input(self, source: Source) -> OperatorChain:
         """See `fuse_source`."""
         route = source.route.name if source.route else ""
         return self.fuse_source(
@@ -91,8 +89,8 @@ class PartialFuser(Fuser):
             moves_time=source.moves_time,
         )
 
-    def fuse_nothing(self) -> Segment:
-        """A segment that does not even decode its messages."""
+    def fuse_nothing(self) -> OperatorChain:
+        """A chain that does not even decode its messages."""
         self._open("def run(messages, stream_time):")
         self._end_of_run()
         return self._finish()

@@ -22,7 +22,7 @@ from flowlog.streams.topology.analysis.delays import (
 )
 from flowlog.streams.topology.graph.nodes import Node, SourceNode, TableSourceNode
 from flowlog.streams.topology.graph.time_readers import before_all_records, declared_ts
-from flowlog.streams.topology.segment import Gate
+from flowlog.streams.topology.operator_chain import Gate
 
 from .writer import CodeWriter, Cursor
 

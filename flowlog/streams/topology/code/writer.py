@@ -1,4 +1,4 @@
-"""Builds and compiles the Python source of a *segment*: one function that runs several app steps.
+"""Builds and compiles the Python source of an operator chain: one function that runs several app steps.
 
 `fuse.py` decides what the lines say. The source defines a factory, `make`, which takes the objects
 that the lines use and returns the function.
@@ -19,7 +19,12 @@ from flowlog.streams.topology.graph.nodes import (
     StoreNode,
 )
 from flowlog.streams.topology.graph.topics import Topic
-from flowlog.streams.topology.segment import STEP_NAMES, InputNames, Segment, filename_of
+from flowlog.streams.topology.operator_chain import (
+    STEP_NAMES,
+    InputNames,
+    OperatorChain,
+    filename_of,
+)
 
 from .deep_blocks import with_deep_blocks_moved
 
@@ -63,7 +68,7 @@ class Cursor:
 
 
 class CodeWriter:
-    """A collector of a segment's source lines, the step of each, and its factory's parameters."""
+    """A collector of a chain's source lines, the step of each, and its factory's parameters."""
 
     def __init__(self, name: str, constants: Mapping[str, Any]) -> None:
         self._name = name
@@ -211,7 +216,7 @@ class CodeWriter:
                 if self._lines[index].strip().startswith(f"{name} = "):
                     del self._lines[index], self._steps[index], self._inputs[index]
 
-    def _finish(self) -> Segment:
+    def _finish(self) -> OperatorChain:
         self._drop_unused("headers", "key")
         try:
             return self._compiled()
@@ -222,7 +227,7 @@ class CodeWriter:
         self._inputs = [self._inputs[line.origin] for line in moved]
         return self._compiled()
 
-    def _compiled(self) -> Segment:
+    def _compiled(self) -> OperatorChain:
         parameters = (
             *_ALWAYS,
             *self._constants,
@@ -240,7 +245,7 @@ class CodeWriter:
         lines = [head, *self._lines, "    return run"]
         source = "\n".join(lines) + "\n"
         step_lines = (None, *self._steps, None)
-        return Segment(
+        return OperatorChain(
             name=self._name,
             source=source,
             make=_Make(source, self._name, tuple(map(_shown_name, step_lines))),

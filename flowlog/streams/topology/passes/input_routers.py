@@ -27,8 +27,8 @@ from flowlog.streams.topology.graph.names import routed_topic
 from flowlog.streams.topology.graph.nodes import RouterNode
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.graph.walks import steps_from
+from flowlog.streams.topology.operator_chain import UNREAD, OperatorChain
 from flowlog.streams.topology.placement import Placement
-from flowlog.streams.topology.segment import UNREAD, Segment
 from flowlog.streams.topology.topology import (
     REPARTITION_CONFIG,
     InternalTopic,
@@ -122,8 +122,8 @@ def _behind_routers(
         if not source.is_repartition:
             name = routes.get(topic.name, "")
             fuser = Fuser(topic.name, written, has_watermarks=True)
-            segment = fuser.fuse_source(source.node, moves_time=source.moves_time, route=name)
-            source = replace(source, segment=segment)
+            chain = fuser.fuse_source(source.node, moves_time=source.moves_time, route=name)
+            source = replace(source, chain=chain)
             if name:
                 route = Topic[Any, Any](
                     name, key_serde=topic.key_serde, value_serde=topic.value_serde
@@ -150,15 +150,15 @@ def _router(topology: Topology, source: Source, placement: Placement, number: in
     route = Topic[Any, Any](routed_topic(topology.app, name), key_serde=BYTES, value_serde=BYTES)
     if name in placement.by_crc32:
         route.partitioner = lambda key, _, count: partition_by_crc32(key, count)
-    segment = _RouterFuser(f"router of {name}", {}).fuse(node, route)
+    chain = _RouterFuser(f"router of {name}", {}).fuse(node, route)
     written = Repartition(route, None, None, node, is_awaited(source.node), frozenset())
-    return SubTopology(number, (Source(node, segment, is_repartition=False),), (), (written,))
+    return SubTopology(number, (Source(node, chain, is_repartition=False),), (), (written,))
 
 
 class _RouterFuser(Fuser):
     """The code generator for a router."""
 
-    def fuse(self, node: RouterNode, route: Topic[Any, Any]) -> Segment:
+    def fuse(self, node: RouterNode, route: Topic[Any, Any]) -> OperatorChain:
         self._step = node
         self._input = UNREAD
         self._open("def run(messages, stream_time):")

@@ -112,10 +112,10 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
 def _behind_inbox(part: SubTopology) -> SubTopology:
     """The views' task reads the gather topic, and what it has as its sources are channels."""
     root, inbox = gather_source([source.node for source in part.sources])
-    segment = Fuser(root.topic.name, {}, has_watermarks=True).fuse_source(root, is_repartition=True)
+    chain = Fuser(root.topic.name, {}, has_watermarks=True).fuse_source(root, is_repartition=True)
     return replace(
         part,
-        sources=(Source(root, segment, is_repartition=True),),
+        sources=(Source(root, chain, is_repartition=True),),
         channels=part.sources,
         stages=(Stage(inbox, None), *part.stages),
     )

@@ -2,8 +2,6 @@
 
 A *target* is where their path ends in one task: the table, the repartition topic before it, or the
 sink's topic. It is identified by its name.
-
-A *segment* is a run of consecutive steps that is compiled into one generated function.
 """
 
 from __future__ import annotations
@@ -20,7 +18,7 @@ from flowlog.streams.topology.graph.nodes import (
 )
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.graph.walks import leads_to_state
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import Source, SubTopology, Topology
 
 
@@ -28,11 +26,11 @@ from flowlog.streams.topology.topology import Source, SubTopology, Topology
 class Path:
     """The steps from a source to some targets, without their other branches.
 
-    segment: takes messages; behind an aggregate, the rows of its events.
+    chain: takes messages; behind an aggregate, the rows of its events.
     """
 
     origin: Node
-    segment: Segment
+    chain: OperatorChain
 
 
 def is_backfilled(node: Node) -> bool:
@@ -101,11 +99,11 @@ def compile_path(sub_topology: SubTopology, source: Source, names: Collection[st
         assert isinstance(root, SourceNode), root.name
         # Where watermarks move the time, it stands still until the end, and no record is late.
         moves_time = not has_watermarks and any(node.time.affects_results for node in targets)
-        segment = fuser.fuse_source(root, moves_time=moves_time)
+        chain = fuser.fuse_source(root, moves_time=moves_time)
     else:
-        segment = fuser.fuse_results(root)
-    lines = tuple(originals.get(step, step) for step in segment.step_lines)  # for dead letters
-    return Path(origin, replace(segment, step_lines=lines))
+        chain = fuser.fuse_results(root)
+    lines = tuple(originals.get(step, step) for step in chain.step_lines)  # for dead letters
+    return Path(origin, replace(chain, step_lines=lines))
 
 
 def steps_left_out(

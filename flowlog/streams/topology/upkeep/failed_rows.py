@@ -20,7 +20,7 @@ from flowlog.streams.operators.changing_rows.row_changes import (
 )
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.segment import Given
+from flowlog.streams.topology.operator_chain import Given
 from flowlog.streams.topology.topology import SubTopology
 
 from .key_lineage import origins_of

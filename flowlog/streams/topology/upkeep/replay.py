@@ -1,7 +1,4 @@
-"""Generates the code that retries a dead letter (a failed record) from the step at which it failed.
-
-A *segment* is a run of consecutive steps that is compiled into one generated function.
-"""
+"""Generates the code that retries a dead letter (a failed record) from the step at which it failed."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from flowlog.streams.topology.code.writer import Cursor
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.sends import checks_for_replay, sent_topics
 from flowlog.streams.topology.graph.walks import leads_to_state
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 
@@ -109,13 +106,13 @@ def _has_effects(node: Node) -> bool:
     return may_send(node) or any(map(checks_for_replay, node.senders))
 
 
-def replay_segment(
+def replay_chain(
     topology: Topology,
     sub_topology: SubTopology,
     step: Node,
     serde: Serde[Any] | None,
     done: Collection[Node],
-) -> Segment:
+) -> OperatorChain:
     """`run(rows, stream_time)` over rows (key, encoded value, time, message, headers) for a step.
 
     `serde`: that of the values; None if the rows are deletes. `done`: the steps to leave out.
@@ -124,9 +121,9 @@ def replay_segment(
 
 
 class _ReplayFuser(PartialFuser):
-    """The code generator for a segment that begins at the step of a dead letter."""
+    """The code generator for an operator chain that begins at the step of a dead letter."""
 
-    def fuse(self, step: Node, serde: Serde[Any] | None) -> Segment:
+    def fuse(self, step: Node, serde: Serde[Any] | None) -> OperatorChain:
         self._step = step
         self._fail = "fail(error, message, (key, raw, time))"
         self._open("def run(rows, stream_time):")

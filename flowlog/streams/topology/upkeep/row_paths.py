@@ -13,11 +13,13 @@ from zlib import crc32
 from flowlog.streams.topology.code.fuse import Fuser
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.graph.type_forms import TypeForm
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 
-def compile_rows(sub_topology: SubTopology, table: StoreNode, steps: Collection[Node]) -> Segment:
+def compile_rows(
+    sub_topology: SubTopology, table: StoreNode, steps: Collection[Node]
+) -> OperatorChain:
     """The code that carries updates of a table to these of its children, and to no others."""
     own = table.as_updates()
     own.children = [child for child in table.children if child in steps]

@@ -253,7 +253,7 @@ def test_a_letter_whose_results_are_written_leaves_nothing_to_do(start):
     assert (state, "nothing was left to do" in note, app.calls) == ("replayed", True, [])
 
 
-def test_the_segment_of_a_step_is_compiled_once(start):
+def test_the_chain_of_a_step_is_compiled_once(start):
     app = Failing(start)
     bind = spy(app.run.task.pipeline, "bind_replay")
     outcomes = [app.outcome(one) for one in (app.letters[0], early(app.letters[1]))]

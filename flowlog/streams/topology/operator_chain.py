@@ -1,4 +1,4 @@
-"""A *segment*: consecutive stateless steps of an app, compiled into one generated function.
+"""An operator chain: consecutive stateless steps of an app, compiled into one generated function.
 
 It runs between two places where rows are buffered, such as an input topic and a table.
 
@@ -23,7 +23,7 @@ Run = Callable[..., int]
 STEP_NAMES: Final = "__flowlog_steps__"
 """A global of generated code: the name of each line's step, for whoever has only a frame."""
 BLOCK_PREFIX: Final = "deep_block_"
-"""Begins the names of the functions that `deep_blocks.py` moves out of a segment's own."""
+"""Begins the names of the functions that `deep_blocks.py` moves out of a chain's own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,8 +69,8 @@ UNREAD: Final = InputNames("key", None, "time", "headers", None)
 
 
 @dataclass(frozen=True, slots=True)
-class Segment:
-    """A segment's generated code, and what a task passes to the factory `make` to get its function.
+class OperatorChain:
+    """A chain's generated code, and what a task passes to the factory `make` to get its function.
 
     parameters: every name that `make` takes.
     constants: functions and encoders.
@@ -125,7 +125,7 @@ class Segment:
     def given_at(self, traceback: TracebackType, message: Any) -> Given | None:
         """The record of the step that raised; None if it must not get that record again.
 
-        It is read from the frame of the segment's function, so other records cost nothing.
+        It is read from the frame of the chain's function, so other records cost nothing.
         """
         frame = traceback.tb_frame
         while self._is_deep_block(frame) and frame.f_back is not None:
@@ -152,5 +152,5 @@ class Segment:
 
 
 def filename_of(name: str) -> str:
-    """See `Segment.filename`."""
+    """See `OperatorChain.filename`."""
     return f"<flowlog {name}>"
