@@ -25,8 +25,9 @@ DUE_FORMAT: Final = 4
 """Of commits, only while a step owes results: an earlier release would never emit them."""
 LAYOUT_FORMAT: Final = 5
 """Of commits, while the app's stores may have packs of a join, sessions by their start, or panes."""
-BLOCK_FORMAT: Final = 6
-"""Of commits, once repartition topics may have blocks, sorters may store packs, and long commits may be compressed."""
+PACKED_FORMAT: Final = 6
+"""Of commits, once repartition topics may have partial aggregates, sorters may store packs, and long
+commits may be compressed."""
 CALLS_FORMAT: Final = 7
 """Of commits, once they may pass records whose calls are open: an earlier release would never make those."""
 VIEWS_FORMAT: Final = 8

@@ -62,7 +62,7 @@ class GroupFold:
     """A reducer (fold) that adds a whole group of records to a state in one call.
 
     It gives the same state as folding the records one by one.
-    can_combine: states of its groups merge exactly, and no merge can fail; see `blocks`.
+    can_combine: states of its groups merge exactly, and no merge can fail; see `partial_aggregates`.
     """
 
     update: GroupUpdate

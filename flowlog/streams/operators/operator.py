@@ -56,8 +56,8 @@ class Operator:
         """Whether it has deleted only some of its expired rows, so that a commit is due."""
         self.may_use_new_layout = False
         """Whether it may store rows of `LAYOUT_FORMAT`; if not, it converts them. The task sets it."""
-        self.may_use_blocks = False
-        """Whether it may store rows of `BLOCK_FORMAT`. The task sets it."""
+        self.may_use_packed_format = False
+        """Whether it may store rows of `PACKED_FORMAT`. The task sets it."""
         self.releases_updates = False
         """Whether all that `emit=fl.every(...)` holds back is due at once. The task sets it."""
         self.is_held = False

@@ -2,7 +2,7 @@
 
 It holds stream time, the task's tables, the id of the app's definition, and the committing worker. The
 worker's identity is used to route queries, place standbys, and end its open transaction if it dies. The
-format is JSON, because tools display it. From `BLOCK_FORMAT` on, JSON that is too long for Kafka's default
+format is JSON, because tools display it. From `PACKED_FORMAT` on, JSON that is too long for Kafka's default
 limit is compressed, as `{"flowlog":6,"zip":"..."}`. From `VIEWS_FORMAT` on, the names of its stores and
 channels are abbreviated first, because one task has the stores of all gathered views.
 
@@ -28,11 +28,11 @@ from msgspec import structs
 
 from flowlog.streams import formats
 from flowlog.streams.formats import (
-    BLOCK_FORMAT,
     DUE_FORMAT,
     EXTENDED_FORMAT,
     FORMAT,
     LAYOUT_FORMAT,
+    PACKED_FORMAT,
     UNNUMBERED,
     VIEWS_FORMAT,
     check_format,
@@ -457,7 +457,7 @@ def encode_position(position: TaskPosition) -> str:
     if position.format >= LAYOUT_FORMAT:
         number = position.format
     plain = f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
-    if number < BLOCK_FORMAT or len(plain) < PLAIN_BYTES_MAX:  # A client may add a NUL.
+    if number < PACKED_FORMAT or len(plain) < PLAIN_BYTES_MAX:  # A client may add a NUL.
         return plain
     # In sorted order, the topics of one view follow each other, and share most of their names.
     in_order = structs.replace(position, sent=dict(sorted(position.sent.items())))

@@ -17,7 +17,7 @@ GRACE_MS = 40
 
 def start(store, time_ms, *, packs):
     one = Sorter(store, INT, grace_ms=GRACE_MS, rank=None, stream_time_ms=time_ms, on_failure=None)
-    one.may_use_blocks = packs
+    one.may_use_packed_format = packs
     return one
 
 

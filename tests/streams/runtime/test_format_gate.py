@@ -77,7 +77,7 @@ def test_a_gathered_view_runs_at_once_and_its_format_begins_after_the_wait(site)
 
     site.restart(is_old=True, app=made(has_view=False))
     site.restart(app=made(has_view=True))
-    assert max(site.click()) < formats.BLOCK_FORMAT
+    assert max(site.click()) < formats.PACKED_FORMAT
     assert ("app-flowlog-views-repartition", 0) in site.admin.positions("app")
     site.run_for(WAIT_S + 6)
     assert site.click() == {formats.VIEWS_FORMAT}

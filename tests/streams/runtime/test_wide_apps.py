@@ -11,7 +11,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.formats import BLOCK_FORMAT, LAYOUT_FORMAT, VIEWS_FORMAT
+from flowlog.streams.formats import LAYOUT_FORMAT, PACKED_FORMAT, VIEWS_FORMAT
 from flowlog.streams.stored.positions import TaskPosition, decode_position, encode_position
 from tests.e2e.running_worker import RunningWorker, producing
 
@@ -67,7 +67,7 @@ def test_the_commits_of_200_views_fit_once_they_may_be_compressed():
     for name in view_names(200):  # Each view's filter has let another record through last.
         sent[f"analytics-{name}-join-1-left-repartition"] = 18 * 10**11 + rng.randrange(60_000)
         sent[f"analytics-{name}-join-1-right-repartition"] = 18 * 10**11
-    position = TaskPosition(sent=sent, stores=("orders", "customers"), format=BLOCK_FORMAT)
+    position = TaskPosition(sent=sent, stores=("orders", "customers"), format=PACKED_FORMAT)
     position = replace(position, routed={"orders": {0: 5}})
     assert len(metadata := encode_position(position)) < KAFKA_LIMIT - 300
     assert decode_position(metadata) == position
@@ -82,13 +82,13 @@ def test_the_commit_of_400_gathered_views_fits_once_its_names_are_abbreviated():
     position = TaskPosition(stores=stores, channels=("a b", "a b 1", "é"), format=VIEWS_FORMAT)
     assert len(metadata := encode_position(position)) < KAFKA_LIMIT - 500
     assert decode_position(metadata) == position
-    earlier = replace(position, format=BLOCK_FORMAT)
+    earlier = replace(position, format=PACKED_FORMAT)
     assert len(encode_position(earlier)) > KAFKA_LIMIT
     assert decode_position(encode_position(earlier)) == earlier
 
 
 def test_a_commit_of_just_the_limit_leaves_room_for_a_clients_last_byte():
-    position = TaskPosition(stores=("",), format=BLOCK_FORMAT)
+    position = TaskPosition(stores=("",), format=PACKED_FORMAT)
     name = "t" * (KAFKA_LIMIT - len(encode_position(position)))
     assert len(encode_position(replace(position, stores=(name,)))) < KAFKA_LIMIT
 

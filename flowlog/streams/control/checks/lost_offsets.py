@@ -116,7 +116,7 @@ def _encoded(position: TaskPosition) -> str:
     if len(plain := encode_position(position)) < PLAIN_BYTES_MAX:
         return plain
     has_views = INBOX in position.stores
-    number = formats.VIEWS_FORMAT if has_views else formats.BLOCK_FORMAT
+    number = formats.VIEWS_FORMAT if has_views else formats.PACKED_FORMAT
     return encode_position(replace(position, format=max(position.format, number)))
 
 

@@ -1,6 +1,6 @@
 """Rolling upgrades: lets joins, windows and sorters store their state in newer, more compact layouts.
 
-These are the rows of `LAYOUT_FORMAT` and `BLOCK_FORMAT`, and the `FormatGate` says when they are
+These are the rows of `LAYOUT_FORMAT` and `PACKED_FORMAT`, and the `FormatGate` says when they are
 allowed. Among them are *panes*: slices of time whose partial aggregates overlapping windows share.
 The job also asks for `VIEWS_FORMAT`, if the app has gathered views.
 
@@ -18,7 +18,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from flowlog.streams.formats import BLOCK_FORMAT, LAYOUT_FORMAT, VIEWS_FORMAT
+from flowlog.streams.formats import LAYOUT_FORMAT, PACKED_FORMAT, VIEWS_FORMAT
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
@@ -64,10 +64,10 @@ class LayoutShare(Share):
         for stage in self.task.pipeline.operator_stages:
             stage.operator.may_use_new_layout = is_allowed
 
-    def allow_blocks(self) -> None:
-        self.task.pipeline.may_use_blocks = True
+    def allow_packed_format(self) -> None:
+        self.task.pipeline.may_use_packed_format = True
         for stage in self.task.pipeline.operator_stages:
-            stage.operator.may_use_blocks = True
+            stage.operator.may_use_packed_format = True
 
     def convert(self) -> None:
         """Take one step. The task must have nothing to commit before, and be committed after."""
@@ -114,15 +114,17 @@ class LayoutShare(Share):
         return LayoutUse.STORED if is_stored else self._least
 
 
-def _has_use_for_blocks(topology: Topology, sub_topology: SubTopology) -> bool:
-    """Whether a store or a repartition topic can use blocks, or names fill much of each commit."""
+def _has_use_for_packed_format(topology: Topology, sub_topology: SubTopology) -> bool:
+    """Whether a store or a repartition topic can use `PACKED_FORMAT`, or names fill much of each commit."""
     names = [node.name for node in sub_topology.stores] + [
         written.destination.name for written in sub_topology.writes
     ]
     is_wide = sum(len(name) + _ENTRY_BYTES for name in names) > PLAIN_BYTES_MAX // 2
-    if is_wide or any(node.uses_blocks for node in sub_topology.stores):
+    if is_wide or any(node.uses_packed_format for node in sub_topology.stores):
         return True
-    return (plan := plan_batches(topology, sub_topology)) is not None and plan.makes_blocks
+    return (
+        plan := plan_batches(topology, sub_topology)
+    ) is not None and plan.makes_partial_aggregates
 
 
 class LayoutJob(Job[LayoutShare]):
@@ -136,11 +138,12 @@ class LayoutJob(Job[LayoutShare]):
         self._is_wanted = has_use and not tools.session_context.formats.keeps_old_formats
         self._is_allowed = self._is_wanted and tools.session_context.formats.allows(LAYOUT_FORMAT)
         topology = tools.task_context.topology
-        self._wants_blocks = any(
-            _has_use_for_blocks(topology, sub_topology) for sub_topology in topology.sub_topologies
+        self._wants_packed_format = any(
+            _has_use_for_packed_format(topology, sub_topology)
+            for sub_topology in topology.sub_topologies
         )
-        if self._wants_blocks:  # An app without commits begins at once.
-            tools.session_context.formats.allows(BLOCK_FORMAT)
+        if self._wants_packed_format:  # An app without commits begins at once.
+            tools.session_context.formats.allows(PACKED_FORMAT)
         self._awaits_views_format = any(part.channels for part in topology.sub_topologies)
         self._ask_for_views_format()
 
@@ -166,11 +169,11 @@ class LayoutJob(Job[LayoutShare]):
         waiting = [
             share
             for share in shares
-            if self._wants_blocks and not share.task.pipeline.may_use_blocks
+            if self._wants_packed_format and not share.task.pipeline.may_use_packed_format
         ]
-        if waiting and self._session_context.formats.allows(BLOCK_FORMAT):
+        if waiting and self._session_context.formats.allows(PACKED_FORMAT):
             for share in waiting:
-                share.allow_blocks()
+                share.allow_packed_format()
         return [
             share
             for share in shares

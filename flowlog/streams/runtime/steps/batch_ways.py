@@ -2,8 +2,6 @@
 
 They bypass the generated code, so they take only batches in which no record fails to decode or needs
 a closer look at its time. Any other batch goes the usual way, which also reports the errors.
-
-A *block* is a partial aggregate that crosses a repartition topic in place of many records.
 """
 
 from __future__ import annotations
@@ -18,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.records.native import codec
 from flowlog.registry.errors import RegistryError
-from flowlog.streams.operators.blocks import Combiner
 from flowlog.streams.operators.column_batch import ColumnBatch
+from flowlog.streams.operators.partial_aggregates import Combiner
 from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.progress.watermark_writer import SentTime
 from flowlog.streams.progress.watermarks import AHEAD_HEADER, EVERYTHING, time_in, with_time
@@ -147,7 +145,7 @@ class ColumnWay(BatchWay):
     """
 
     def run(self, messages: Sequence[Any]) -> None:
-        """Process a batch. Deletes, watermarks and blocks go the usual way, and so cut it into pieces."""
+        """Process a batch. Deletes, watermarks and partial aggregates go the usual way, and split it."""
         if len(messages) < COLUMN_ROWS_MIN:
             self._usual(messages)
             return
@@ -246,19 +244,19 @@ class ColumnWay(BatchWay):
         batch = replace(batch, clocks=clocks)
         saved_count = 0
         combiner = table and table.combiner
-        if table and combiner and (blocks := self._blocks(table, combiner, batch, sent)):
-            batch = batch.only(places := sorted(blocks))
-            block_headers = list(map(blocks.get, places))
+        if table and combiner and (combined := self._combine(table, combiner, batch, sent)):
+            batch = batch.only(places := sorted(combined))
+            state_headers = list(map(combined.get, places))
             headers = [
-                block or message.headers()
-                for block, message in zip(block_headers, batch.messages, strict=True)
+                state or message.headers()
+                for state, message in zip(state_headers, batch.messages, strict=True)
             ]
             values = [
-                b"" if block else value
-                for block, value in zip(block_headers, batch.values, strict=True)
+                b"" if state else value
+                for state, value in zip(state_headers, batch.values, strict=True)
             ]
             saved_count = len(clocks) - sum(
-                combiner.rows_per_block if block else 1 for block in block_headers
+                combiner.rows_per_partial_aggregate if state else 1 for state in state_headers
             )
         else:
             headers = [message.headers() for message in batch.messages]
@@ -277,12 +275,12 @@ class ColumnWay(BatchWay):
 
         return send
 
-    def _blocks(
+    def _combine(
         self, table: Node, combiner: Combiner, batch: ColumnBatch, sent: SentTime
     ) -> Mapping[int, Headers | None] | None:
         """See `Combiner.combine`. The table may drop records of erased keys, and those of the future."""
         pipeline = self._pipeline
-        if not pipeline.may_use_blocks or batch.clocks[-1] > pipeline.wall_clock():
+        if not pipeline.may_use_packed_format or batch.clocks[-1] > pipeline.wall_clock():
             return None
         seen = batch.without_keys(pipeline.old_records.erased_keys(table))
         return combiner.combine(seen, tells_lateness=sent.grace_ms != EVERYTHING)

@@ -13,8 +13,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from flowlog.streams.on_error import STOP
-from flowlog.streams.operators.blocks import Block
 from flowlog.streams.operators.ordering.order_watch import OrderWatch
+from flowlog.streams.operators.partial_aggregates import PartialAggregate
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.runtime.results.drops import Drops
@@ -162,7 +162,7 @@ class OperatorStages:
             for row in rows:
                 key, value, timestamp_ms, message, _ = row
                 try:
-                    if type(value) is Block:  # Code without `late=` has sent it.
+                    if type(value) is PartialAggregate:  # Code without `late=` has sent it.
                         drop([row])
                         drop.maybe_warn()
                     elif value is not None and serde is not None:

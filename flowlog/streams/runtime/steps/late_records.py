@@ -9,7 +9,7 @@ from typing import Final
 
 from flowlog.streams.durations import to_text
 from flowlog.streams.losses import note_loss
-from flowlog.streams.operators.blocks import record_count
+from flowlog.streams.operators.partial_aggregates import record_count
 from flowlog.streams.operators.rows import ROW_STREAM_TIME, ROW_TIMESTAMP, Row
 from flowlog.streams.progress.waits import Lateness, Silence
 from flowlog.streams.time_units import YEAR_MS

@@ -228,8 +228,8 @@ class Pipeline:
         self.has_wall_timers = any(node.time.has_wall_timers for node in self._stages)
         self.takes_columns = False
         """Whether its batches bypass the generated code as columns; `bind` decides."""
-        self.may_use_blocks = False
-        """Whether it may write blocks to repartition topics; see `BLOCK_FORMAT`."""
+        self.may_use_packed_format = False
+        """Whether it may write partial aggregates to repartition topics; see `PACKED_FORMAT`."""
         self._in_order: list[TaskStage] = list(self._stages.values())
         queues = [
             stage if isinstance(stage, AsyncStage) else stage.calls

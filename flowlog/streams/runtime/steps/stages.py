@@ -14,11 +14,11 @@ from math import inf
 from operator import itemgetter
 from typing import Any, Protocol
 
-from flowlog.streams.operators.blocks import record_count
 from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.ordering.order_watch import OrderWatch
+from flowlog.streams.operators.partial_aggregates import record_count
 from flowlog.streams.operators.rows import (
     ROW_HEADERS,
     ROW_KEY,
@@ -347,7 +347,7 @@ class OperatorStage:
         before = self.operator
         self.operator = self.node.build(replace(self._context, stores=stores, now_ms=now_ms))
         self.operator.may_use_new_layout = before.may_use_new_layout
-        self.operator.may_use_blocks = before.may_use_blocks
+        self.operator.may_use_packed_format = before.may_use_packed_format
         self.operator.join_time_ms = before.join_time_ms
         self.hold(held_ms=self.held_ms, end_ms=self.end_ms)
 

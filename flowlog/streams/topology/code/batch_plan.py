@@ -5,8 +5,6 @@
 It applies if the records go only to one step on data frames, or if they pass only simple filters
 and key functions (see `column_functions`), and end in repartition topics or in steps that have a
 `group_fold`.
-
-A *block* is a partial aggregate that crosses a repartition topic in place of many records.
 """
 
 from __future__ import annotations
@@ -61,8 +59,10 @@ class BatchStep:
             yield from child.functions()
 
     @property
-    def makes_blocks(self) -> bool:
-        return self.sole_reader is not None or any(child.makes_blocks for child in self.children)
+    def makes_partial_aggregates(self) -> bool:
+        return self.sole_reader is not None or any(
+            child.makes_partial_aggregates for child in self.children
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +80,13 @@ class BatchPlan:
 
     @property
     def folds_input(self) -> bool:
-        """Whether it folds an external topic, into a table or into blocks. Only then do large polls pay off."""
-        is_folded = any(step.node.folding for step in self.steps) or self.makes_blocks
+        """Whether it folds an external topic, if only partially. Only then do large polls pay off."""
+        is_folded = any(step.node.folding for step in self.steps) or self.makes_partial_aggregates
         return is_folded and not self.source.is_repartition
 
     @property
-    def makes_blocks(self) -> bool:
-        return any(step.makes_blocks for step in self.steps)
+    def makes_partial_aggregates(self) -> bool:
+        return any(step.makes_partial_aggregates for step in self.steps)
 
 
 class _NeedsRecordsError(Exception):

@@ -8,8 +8,6 @@ through.
 
 Each kind of step without a store has its own lines here, so only this file asks for a step's class.
 All operators share theirs.
-
-A *block* is a partial aggregate that crosses a repartition topic in place of many records.
 """
 
 from __future__ import annotations
@@ -23,8 +21,8 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.signatures import Form
-from flowlog.streams.operators.blocks import is_block
 from flowlog.streams.operators.event_sourcing.command_records import CAUSE, is_replayed
+from flowlog.streams.operators.partial_aggregates import is_partial_aggregate
 from flowlog.streams.progress.watermarks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.arrays import with_arrays_as_lists
@@ -183,7 +181,7 @@ class Fuser(TimeWriter):
         else:
             has_deletes = is_repartition and sends_deletes(source)
             if is_repartition:
-                self._block(source, cursor, moved, has_times=has_times)
+                self._partial_aggregate(source, cursor, moved, has_times=has_times)
             if has_deletes:
                 self._constants["is_delete"] = is_delete
             self._open("if raw is None" + " and not is_delete(message)" * has_deletes + ":")
@@ -299,23 +297,27 @@ class Fuser(TimeWriter):
         self._end_of_run()
         return self._finish()
 
-    def _block(
+    def _partial_aggregate(
         self, source: SourceNode, cursor: Cursor, clock: str | None, *, has_times: bool
     ) -> None:
-        """A block goes straight to its table. Its writer has made sure that it is not too far ahead.
+        """A partial aggregate goes straight to its table. Its writer has checked it is not too far ahead.
 
-        Any other step that reads the topic is newer than the block, and needs only later records.
+        Any other step that reads the topic is newer than it, and needs only later records.
         """
         stores = (child.store for child in source.children)
-        table = next((store for store in stores if store and store.block_reader), None)
+        table = next((store for store in stores if store and store.partial_aggregate_reader), None)
         if table is None:
             return
-        self._open(f"if not raw and {self._constant('is_block', is_block)}(message):")
+        self._open(
+            f"if not raw and {self._constant('is_partial_aggregate', is_partial_aggregate)}(message):"
+        )
         if clock:
             self._line(f"if leads: {clock} = max({clock}, message.timestamp()[1])")
         late_at = "time_in(message.headers(), stream_time)[0]" if has_times else "stream_time"
-        self._open(f"for block, time in {self._constant('rows', table.block_reader)}(message):")
-        self._line(f"{self._stage(table)}((key, block, time, message, {late_at}))")
+        self._open(
+            f"for aggregate, time in {self._constant('rows', table.partial_aggregate_reader)}(message):"
+        )
+        self._line(f"{self._stage(table)}((key, aggregate, time, message, {late_at}))")
         self._close()
         self._line("continue")
         self._close()

@@ -20,7 +20,10 @@ import flowlog as fl
 from flowlog.records.native import codec
 from flowlog.streams.column_functions import column_function
 from flowlog.streams.frames.columns import ValueColumns
-from flowlog.streams.operators.blocks import BLOCK_HEADER, read_block
+from flowlog.streams.operators.partial_aggregates import (
+    PARTIAL_AGGREGATE_HEADER,
+    read_partial_aggregate,
+)
 from flowlog.streams.runtime.steps import batch_ways, pipeline
 from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.serdes.resolve import serde_for
@@ -77,7 +80,7 @@ ODDITIES = [
 ]
 
 
-def some_app(pick, *, in_blocks):
+def some_app(pick, *, is_combined):
     app = fl.App("app", partitions=pick.choice((1, 2)), on_error=fl.dlq())
     ts = pick.choice((None, "at_ms", "at", lambda sale: sale.at_ms + 1))
     sales = app.topic("sales", key=str, value=Sale, ts=ts)
@@ -93,9 +96,9 @@ def some_app(pick, *, in_blocks):
         if pick.random() < 0.15:
             source.count(**options).to(f"{name}-out")
             continue
-        if in_blocks or pick.random() < 0.5:
+        if is_combined or pick.random() < 0.5:
             options["by"] = pick.choice((lambda _: "x", lambda sale: sale.shop.lower() or None))
-        columns = pick.sample(EXACT if in_blocks else COLUMNS, pick.randint(1, 4))
+        columns = pick.sample(EXACT if is_combined else COLUMNS, pick.randint(1, 4))
         agg = fl.agg(**{f"c{at}": column for at, column in enumerate(columns)})
         app.table(source, agg=agg, **options).to(f"{name}-out")
     return app
@@ -172,7 +175,7 @@ def plain_outcome(app, seed):
 
 @pytest.fixture
 def taken(monkeypatch):
-    """Makes batches large, and counts the records that were taken as columns, by topic, and the blocks."""
+    """Makes batches large, and counts the records that were taken as columns, by topic, and the partial aggregates."""
     counts, take = Counter(), batch_ways.ColumnWay._take
 
     def counting(way, messages, *columns):
@@ -180,33 +183,36 @@ def taken(monkeypatch):
         counts[messages[0].topic()] += len(messages) * is_taken
         return is_taken
 
-    def counting_blocks(*arguments):
-        counts["blocks"] += 1
-        return read_block(*arguments)
+    def counting_partial_aggregates(*arguments):
+        counts["partial aggregates"] += 1
+        return read_partial_aggregate(*arguments)
 
     monkeypatch.setattr(batch_ways.ColumnWay, "_take", counting)
-    monkeypatch.setattr(folds, "read_block", counting_blocks)
+    monkeypatch.setattr(folds, "read_partial_aggregate", counting_partial_aggregates)
     monkeypatch.setattr(batch_ways, "COLUMN_ROWS_MIN", 2)
-    monkeypatch.setattr("flowlog.streams.operators.blocks.SENT_SHARE_MAX", 1)
+    monkeypatch.setattr("flowlog.streams.operators.partial_aggregates.SENT_SHARE_MAX", 1)
     monkeypatch.setattr(OneByOne, "limit", lambda *_, **__: 40)
     return counts
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("in_blocks", [False, True])
-def test_columns_give_what_single_records_give(taken, in_blocks):
+@pytest.mark.parametrize("is_combined", [False, True])
+def test_columns_give_what_single_records_give(taken, is_combined):
     saved_count = 0
     for seed in SEEDS:
-        app = some_app(Random(seed), in_blocks=in_blocks)
+        app = some_app(Random(seed), is_combined=is_combined)
         fast, plain = outcome(app, seed), plain_outcome(app, seed)
         for name, records in plain.items():
             if name.endswith("-repartition"):
-                assert all(BLOCK_HEADER in one[3] for one in fast[name] - records), (seed, name)
+                assert all(PARTIAL_AGGREGATE_HEADER in one[3] for one in fast[name] - records), (
+                    seed,
+                    name,
+                )
                 saved_count += records.total() - fast[name].total()
             else:
                 assert fast[name] == records, (seed, name)
     assert taken["sales"] > 100 * len(SEEDS)
-    assert (saved_count if in_blocks else taken["app-a-repartition"]) > 20 * len(SEEDS)
+    assert (saved_count if is_combined else taken["app-a-repartition"]) > 20 * len(SEEDS)
 
 
 @pytest.mark.thorough
@@ -214,7 +220,7 @@ def test_columns_give_the_right_results_on_workers_with_faults(taken):
     for seed in range(7):
         assert not runs.run(seed, make_app=AggregatingApp).differences
     assert taken["in"] > 500
-    assert taken["blocks"] > 20
+    assert taken["partial aggregates"] > 20
 
 
 @pytest.mark.thorough

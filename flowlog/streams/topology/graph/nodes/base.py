@@ -6,8 +6,7 @@ A new kind of step extends `OperatorNode`, or `StoreNode` if it has state. It ov
 which it differs, and `build`. One with state also has to `declare_rows`.
 
 *Changing rows* are the additions and retractions of rows that steps exchange, as in SQL views. A *pane*
-is a key's partial aggregate for a slice of time that overlapping windows share. A *block* is a partial
-aggregate that crosses a repartition topic in place of many records.
+is a key's partial aggregate for a slice of time that overlapping windows share.
 """
 
 from __future__ import annotations
@@ -23,9 +22,9 @@ from typing import Any, Final
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.on_error import OnError
-from flowlog.streams.operators.blocks import Block, Combiner
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator, Results, Table
+from flowlog.streams.operators.partial_aggregates import Combiner, PartialAggregate
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.steps.parked_records import PARKED
 from flowlog.streams.operators.steps.timers import key_of_timer
@@ -654,8 +653,8 @@ class StoreNode(OperatorNode, ABC):
     """Whether its rows belong to keys, so that an erasure has to visit it."""
     has_user_keys = False
     """Whether its store has keys of a type that the user chose, and may change."""
-    uses_blocks = False
-    """Whether its store may get rows of `BLOCK_FORMAT`."""
+    uses_packed_format = False
+    """Whether its store may get rows of `PACKED_FORMAT`."""
     rename_advice = 'name="{}"'
     """What keeps the state that it had under another name."""
 
@@ -679,12 +678,14 @@ class StoreNode(OperatorNode, ABC):
 
     @property
     def combiner(self) -> Combiner | None:
-        """How the writers of its `by=` make blocks for it; None if it needs all their records."""
+        """How the writers of its `by=` make partial aggregates for it; None if it needs all their records."""
         return None
 
     @property
-    def block_reader(self) -> Callable[[Any], list[tuple[Block, int]]] | None:
-        """See `read_block`. Earlier code may have had a `combiner` where it has none."""
+    def partial_aggregate_reader(
+        self,
+    ) -> Callable[[Any], list[tuple[PartialAggregate, int]]] | None:
+        """See `read_partial_aggregate`. Earlier code may have had a `combiner` where it has none."""
         return None
 
     @property

@@ -1,7 +1,4 @@
-"""The graph nodes of aggregations, which *fold* records or a table's rows into a state for each key.
-
-A *block* is a partial aggregate that crosses a repartition topic in place of many records.
-"""
+"""The graph nodes of aggregations, which *fold* records or a table's rows into a state for each key."""
 
 from __future__ import annotations
 
@@ -22,11 +19,16 @@ from flowlog.streams.column_functions import fields_read
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.context import Ctx, only_reads_record
-from flowlog.streams.operators.blocks import Block, Combiner, read_block, taking_blocks
 from flowlog.streams.operators.fold import Bind, Fold, Result, count
 from flowlog.streams.operators.group_fold import COUNT_GROUPS, GroupFold
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, LateWarning
 from flowlog.streams.operators.operator import Operator, Results, Table
+from flowlog.streams.operators.partial_aggregates import (
+    Combiner,
+    PartialAggregate,
+    read_partial_aggregate,
+    taking_partial_aggregates,
+)
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.tables.expiring_table import ExpiringTable
 from flowlog.streams.operators.tables.keyed_table import CountTable, KeyedTable
@@ -214,7 +216,7 @@ class FoldNode(UserStateNode):
         """A table with `late=` needs each record, and so does one that emits each change."""
         ready = self.aggregation
         window = self.window
-        if ready is None or self.block_reader is None or self.late_topic is not None:
+        if ready is None or self.partial_aggregate_reader is None or self.late_topic is not None:
             return None
         is_session = isinstance(window, SessionWindow)
         fold = ready.in_groups if is_session and not self.has_history else self.group_fold
@@ -224,14 +226,16 @@ class FoldNode(UserStateNode):
         return Combiner(fold, ready.init, ready.state_serde.encode, window, earliest_ms)
 
     @property
-    def block_reader(self) -> Callable[[Any], list[tuple[Block, int]]] | None:
-        """Only the topic of its own `by=`, which has its name, gets blocks."""
+    def partial_aggregate_reader(
+        self,
+    ) -> Callable[[Any], list[tuple[PartialAggregate, int]]] | None:
+        """Only the topic of its own `by=`, which has its name, gets partial aggregates."""
         ready = self.aggregation
         keys = self.parents[0]
         if ready is None or self.folds_rows or not (keys.is_by and keys.name == self.name):
             return None
         empty = ready.init() if isinstance(self.window, SessionWindow) else None
-        return partial(read_block, ready.state_serde.decode, empty)
+        return partial(read_partial_aggregate, ready.state_serde.decode, empty)
 
     def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
         yield from super().wiring_facts(delay_ms)
@@ -286,7 +290,9 @@ class FoldNode(UserStateNode):
             update, note_time = _with_time(update) if ready.needs_time else (update, None)
             return Fold(
                 self.name,
-                taking_blocks(update, ready.merge) if self.block_reader else update,
+                taking_partial_aggregates(update, ready.merge)
+                if self.partial_aggregate_reader
+                else update,
                 ready.init,
                 bind=note_time,
                 merge=ready.merge,

@@ -1,13 +1,13 @@
 """Pre-aggregation before a repartition topic: sends one partial aggregate instead of many records.
 
-That record is a block. It covers records with the same key and pane (a window's time slice).
+A partial aggregate covers records with the same key and pane (a window's time slice).
 
 It has no value. Its first header has the state that the table's aggregation makes of those records:
 
     their number, uint32 | the earliest one's time in ms, int64 | the state, as the table stores it
 
 Its timestamp is that of the latest record, and it takes that record's place among the others.
-So lateness, erasure and repartitioning treat a block as they treat that record.
+So lateness, erasure and repartitioning treat a partial aggregate as they treat that record.
 """
 
 from __future__ import annotations
@@ -27,60 +27,63 @@ from .column_batch import ColumnBatch
 from .group_fold import GroupFold
 from .rows import ROW_VALUE, Row
 
-BLOCK_HEADER: Final = "flowlog.block"
+PARTIAL_AGGREGATE_HEADER: Final = "flowlog.block"
 STATE_BYTES_MAX: Final = 16_384
-"""The records of a larger state travel singly, because the topic might refuse their block."""
+"""The records of a larger state travel singly, because the topic might refuse their partial aggregate."""
 
 SENT_SHARE_MAX: Final = 0.5
-"""A reader takes no columns between blocks, so blocks must at least halve its records."""
+"""A reader takes no columns between partial aggregates, so these must at least halve its records."""
 _START: Final = struct.Struct(">Iq")
 
 
-class Block(Struct, gc=False):
+class PartialAggregate(Struct, gc=False):
     """The aggregate of `count` records. In a row, it takes the place of the value."""
 
     count: int
     state: Any
 
 
-def is_block(message: Any) -> bool:
-    """Whether a message of a repartition topic, whose value is null or empty, is a block."""
+def is_partial_aggregate(message: Any) -> bool:
+    """Whether a message of a repartition topic, whose value is null or empty, is a partial aggregate."""
     headers = message.headers()
-    return bool(headers) and headers[0][0] == BLOCK_HEADER
+    return bool(headers) and headers[0][0] == PARTIAL_AGGREGATE_HEADER
 
 
-def read_block(
+def read_partial_aggregate(
     decode_state: Callable[[bytes], Any], empty_state: Any, message: Any
-) -> list[tuple[Block, int]]:
-    """Decode a block into the values and times of its rows.
+) -> list[tuple[PartialAggregate, int]]:
+    """Decode a partial aggregate into the values and times of its rows.
 
     Pass an `empty_state` for sessions, and else None.
 
-    A session must reach back to the block's earliest record, even if the one before that was late.
+    A session must reach back to the partial aggregate's earliest record, even if the one before that
+    was late.
     """
     data = message.headers()[0][1]
     count, earliest_ms = _START.unpack_from(data)
-    rows = [(Block(count, decode_state(data[_START.size :])), message.timestamp()[1])]
-    return rows if empty_state is None else [*rows, (Block(0, empty_state), earliest_ms)]
+    rows = [(PartialAggregate(count, decode_state(data[_START.size :])), message.timestamp()[1])]
+    return rows if empty_state is None else [*rows, (PartialAggregate(0, empty_state), earliest_ms)]
 
 
-def taking_blocks(
+def taking_partial_aggregates(
     update: Callable[[Any, Any], Any], merge: Callable[[Any, Any], Any]
 ) -> Callable[[Any, Any], Any]:
-    """A fold's function that also takes blocks."""
+    """A fold's function that also takes partial aggregates."""
     return lambda state, value: (
-        merge(state, value.state) if type(value) is Block else update(state, value)
+        merge(state, value.state) if type(value) is PartialAggregate else update(state, value)
     )
 
 
 def record_count(rows: Iterable[Row]) -> int:
     """How many records the rows stand for."""
-    return sum(row[ROW_VALUE].count if type(row[ROW_VALUE]) is Block else 1 for row in rows)
+    return sum(
+        row[ROW_VALUE].count if type(row[ROW_VALUE]) is PartialAggregate else 1 for row in rows
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Combiner:
-    """The pre-aggregation of one table's input into partial aggregates, called blocks."""
+    """The pre-aggregation of one table's input into partial aggregates."""
 
     fold: GroupFold
     init: Callable[[], Any]
@@ -90,16 +93,16 @@ class Combiner:
     """The table fails a record before this time, and its dead letter needs the value."""
 
     @property
-    def rows_per_block(self) -> int:
-        """How many rows `read_block` makes of one block."""
+    def rows_per_partial_aggregate(self) -> int:
+        """How many rows `read_partial_aggregate` makes of one partial aggregate."""
         return 2 if isinstance(self.window, SessionWindow) else 1
 
     def combine(
         self, batch: ColumnBatch, *, tells_lateness: bool
     ) -> dict[int, Headers | None] | None:
-        """By index, the records to send: a block's headers, or None for the record as it is.
+        """By index, the records to send: a partial aggregate's headers, or None for the record as it is.
 
-        Returns None if the whole batch must be sent, or if blocks would save little.
+        Returns None if the whole batch must be sent, or if partial aggregates would save little.
         Raises whatever the aggregation raises.
 
         Args:
@@ -116,7 +119,7 @@ class Combiner:
         all_indexes = range(len(batch))
         may_be_late = window is not None
         if isinstance(window, SessionWindow):
-            # Records within one gap share a session, which the earliest begins and the block ends.
+            # Records within one gap share a session, which the earliest begins and the partial aggregate ends.
             if max(map(sub, batch.clocks, batch.times)) > window.grace_ms:
                 return None
             window = TumblingWindow(window.gap_ms, window.grace_ms)
@@ -134,7 +137,7 @@ class Combiner:
                 group = key, start_ms, latest_ms, count, *columns
                 state = self.encode(self.fold.update(self.init(), group))
                 if len(state) <= STATE_BYTES_MAX:
-                    header = BLOCK_HEADER, _START.pack(count, min(times)) + state
+                    header = PARTIAL_AGGREGATE_HEADER, _START.pack(count, min(times)) + state
                     sent[places[times.index(latest_ms)]] = [header]
                     continue
             sent.update(dict.fromkeys(places))

@@ -1,4 +1,4 @@
-"""Blocks that are in a repartition topic while the app or its time changes."""
+"""Partial aggregates that are in a repartition topic while the app or its time changes."""
 
 from dataclasses import dataclass
 
@@ -6,7 +6,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.records.native import codec
-from flowlog.streams.operators.blocks import is_block
+from flowlog.streams.operators.partial_aggregates import is_partial_aggregate
 from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
 from flowlog.streams.runtime.tasks.pace import OneByOne
 from tests.streams.sandbox import Sandbox
@@ -52,17 +52,17 @@ def rows(driver):
     return [one.value for one in driver.table(driver._app.table_of_shops).windows("x")]
 
 
-def test_a_batch_of_one_key_travels_as_one_block():
+def test_a_batch_of_one_key_travels_as_one_partial_aggregate():
     with shops(cents=fl.sum("cents")).test() as driver:
-        assert list(map(is_block, write_only(driver))) == [True]
+        assert list(map(is_partial_aggregate, write_only(driver))) == [True]
         driver.restart()
         assert rows(driver) == [{"sales": COUNT, "cents": 2 * COUNT}]
 
 
-def test_no_block_is_sent_while_an_earlier_release_may_read_the_topic(monkeypatch):
+def test_no_partial_aggregate_is_sent_while_an_earlier_release_may_read_the_topic(monkeypatch):
     monkeypatch.setenv(OLD_LAYOUTS, "1")
     with shops().test() as driver:
-        assert list(map(is_block, write_only(driver))) == [False] * COUNT
+        assert list(map(is_partial_aggregate, write_only(driver))) == [False] * COUNT
 
 
 def test_a_table_with_late_gets_each_record():
@@ -79,7 +79,7 @@ def test_a_table_with_late_gets_each_record():
         ({"last": fl.latest("cents")}, {"sales": COUNT, "last": None}),
     ],
 )
-def test_code_that_makes_no_blocks_takes_those_of_the_code_before_it(edit, row):
+def test_code_that_makes_no_partial_aggregates_takes_those_of_the_code_before_it(edit, row):
     with shops(cents=fl.sum("cents")).test() as driver:
         write_only(driver)
         driver.deploy(shops(**edit))
@@ -87,19 +87,21 @@ def test_code_that_makes_no_blocks_takes_those_of_the_code_before_it(edit, row):
 
 
 @pytest.mark.parametrize("late", [None, "late"])
-def test_a_late_block_counts_as_all_its_records(late, caplog):
+def test_a_late_partial_aggregate_counts_as_all_its_records(late, caplog):
     with shops().test() as driver:
-        [block] = write_only(driver)
+        [aggregate] = write_only(driver)
         driver.deploy(shops(late=late))
         driver.send("sales", Sale("x", 1), timestamp=START_MS + 600_000)
         worker = Sandbox.of(driver)
-        worker.write(block.topic(), (b"x", b"", block.timestamp()[1], block.headers(), None))
+        worker.write(
+            aggregate.topic(), (b"x", b"", aggregate.timestamp()[1], aggregate.headers(), None)
+        )
         driver.restart()
         assert rows(driver) == [{"sales": COUNT}, {"sales": 1}]
     assert f"late records dropped so far: {COUNT}." in caplog.text
 
 
-def test_an_erasure_takes_a_block_that_is_in_flight():
+def test_an_erasure_takes_a_partial_aggregate_that_is_in_flight():
     with shops().test() as driver:
         write_only(driver)
         driver.forget("x", tables=["shops"])
@@ -107,7 +109,7 @@ def test_an_erasure_takes_a_block_that_is_in_flight():
         assert rows(driver) == [{"sales": 1}]
 
 
-def test_a_step_that_begins_to_share_the_topic_leaves_the_blocks_to_their_table():
+def test_a_step_that_begins_to_share_the_topic_leaves_the_partial_aggregates_to_their_table():
     shared = fl.App("app", partitions=1)
     keyed = shared.topic("sales", value=Sale).by("shop", name="shops")
     options = {"name": "shops", "agg": fl.agg(sales=fl.count()), "window": fl.tumbling("1m")}
@@ -119,7 +121,7 @@ def test_a_step_that_begins_to_share_the_topic_leaves_the_blocks_to_their_table(
         assert rows(driver) == [{"sales": COUNT}]
 
 
-def test_a_session_spans_the_records_of_a_block_whose_first_record_is_late():
+def test_a_session_spans_the_records_of_a_partial_aggregate_whose_first_record_is_late():
     app = fl.App("app", partitions=1)
     options = {"by": "shop", "window": fl.session("1m", grace="1s"), "emit": "close"}
     table = app.table(app.topic("sales", value=Sale), name="shops", agg=fl.count(), **options)
@@ -128,7 +130,7 @@ def test_a_session_spans_the_records_of_a_block_whose_first_record_is_late():
         other = b"y", b'{"shop":"y","cents":2}', START_MS + 61_000 + COUNT // 2, None, None
         worker.write("app-shops-repartition", other)
         driver.restart()
-        assert list(map(is_block, write_only(driver))) == [False, False, True]
+        assert list(map(is_partial_aggregate, write_only(driver))) == [False, False, True]
         driver.restart()
         [session] = driver.table(table).windows("x")
     assert (session.start, session.end) == (START_MS + 1, START_MS + COUNT - 1)
