@@ -97,7 +97,7 @@ class GroupTerms:
         tables = topology.table_topics()
         topics = topology.source_topics()
         from_start = {*tables, *topology.matched_counts()}
-        of_views = [part.topics[0] for part in topology.sub_topologies if part.channels]
+        of_views = [part.topics[0] for part in topology.sub_topologies if part.exchanges]
         together = topology.topic_sets()
         echoes = topology.echo_topics()
         return cls(

@@ -507,10 +507,10 @@ def test_a_busy_step_of_the_gathered_views_gets_no_more_workers():
     assert (found.status, "add workers" in found.hint) == ("warning", False)
 
 
-def test_parcels_are_not_counted_as_records():
+def test_commit_batches_are_not_counted_as_records():
     rows = [{"topic": topic, "lag": 4, "lag_seconds": len(topic)} for topic in ("a", GATHER)]
-    assert check_lag(rows, "shop", parcels=GATHER).message == (
-        "4 records unread, and 4 parcels of rows for the gathered views; the oldest, a parcel, has"
+    assert check_lag(rows, "shop", views_topic=GATHER).message == (
+        "4 records unread, and 4 commit batches of rows for the gathered views; the oldest, a commit batch, has"
         " waited 30s"
     )
 
@@ -556,4 +556,4 @@ def test_gathered_views_are_healthy_until_they_outgrow_their_core(
         assert "add workers" not in (finding.hint or "")
     for text in texts:  # Only topics have such names.
         assert all(word.startswith(name) for word in text.split() if "flowlog-" in word), text
-    assert "Its numbers count parcels" in texts[0]
+    assert "Its numbers count commit batches" in texts[0]

@@ -208,7 +208,7 @@ def test_a_view_is_one_box_that_opens(tab):
     expect(boxes).to_have_count(1)
 
 
-def test_gathered_views_show_their_plan_and_count_parcels_apart(tab):
+def test_gathered_views_show_their_plan_and_count_commit_batches_apart(tab):
     answer_with(tab, "app", lambda _: {"lag": 1_207, "waiting_parcels": 7})
     tab.open("apps/depot")
     tab.shows(
@@ -216,7 +216,7 @@ def test_gathered_views_show_their_plan_and_count_parcels_apart(tab):
         "View spread Not gathered: it has partitioned=True. It may show rows that were never true.",
         "input of the gathered views",
     )
-    tab.shows("Lag\n1,200\nParcels for views\n7", within=".stats")
+    tab.shows("Lag\n1,200\nBatches for views\n7", within=".stats")
     expect(tab.page.locator("main")).not_to_contain_text(re.compile("flowlog-(views|held)"))
 
 

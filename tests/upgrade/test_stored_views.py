@@ -190,8 +190,8 @@ def test_they_go_on_with_their_records_in_flight_and_their_local_state(release, 
     with books.worker(release, **books.hold()) as old:
         wait_for_tasks(old)
         books.go_on(old)
-        for hops in ("total", "regions"), ("balances",), ("credits", "debits"):
-            held.update(f"books-{hop}-repartition" for hop in hops)
+        for names in ("total", "regions"), ("balances",), ("credits", "debits"):
+            held.update(f"books-{name}-repartition" for name in names)
             books.hold(*held)
             books.send()
             old.wait_until(books.in_flight, held)
@@ -292,8 +292,10 @@ def test_a_reset_gathers_them(release, name, books):
         books.go_on(new)
         books.check_new_client()
         assert (books.gathered(), books.flaws()) == (VIEWS, {})
-    hops = [topic for topic in books.admin.partition_counts() if topic.endswith("-repartition")]
-    assert hops == [GATHER_TOPIC]
+    exchanges = [
+        topic for topic in books.admin.partition_counts() if topic.endswith("-repartition")
+    ]
+    assert exchanges == [GATHER_TOPIC]
 
 
 @pytest.mark.parametrize("partitions", variants("1", "2"))
@@ -348,7 +350,7 @@ def test_a_rolling_upgrade_may_add_a_view(books):
 @pytest.mark.parametrize("state", variants("kept", "deleted"))
 @pytest.mark.parametrize("release", since(SEVENTH))
 def test_gathered_views_go_on_from_the_middle_of_an_answer(release, state, books):
-    """The release leaves unread parcels, stored parts, held rows, and answers that a sink has not read."""
+    """The release leaves unread commit batches, stored parts, held rows, and answers that a sink has not read."""
     answers = books.folder / "answers.jsonl"
     books.env["BOOKS_ANSWERS"] = str(answers)
     answers.touch()

@@ -23,7 +23,7 @@ import flowlog as fl
 from flowlog.streams.log_positions import LogProgress, position_headers
 from flowlog.streams.operators.gathering import inbox
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.runtime.results import parcel_writer
+from flowlog.streams.runtime.results import commit_batch_writer
 from flowlog.streams.stored.changelog import INPUTS_KEY, MIXED_HEADER
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands
@@ -274,7 +274,7 @@ class Story:
         apps = [self._app(first)]
         with ExitStack() as stack:
             if has_small_steps := random.random() < 0.5:
-                stack.enter_context(patch.object(parcel_writer, "PART_BYTES", 60))
+                stack.enter_context(patch.object(commit_batch_writer, "PART_BYTES", 60))
                 stack.enter_context(patch.object(inbox, "STEP_BYTES", 1))
                 stack.enter_context(patch.object(Operator, "step_rows", 2))
             faults = Faults(slows_workers=not has_small_steps and random.random() < 0.7)

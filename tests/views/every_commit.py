@@ -4,8 +4,9 @@ python -m tests.views.every_commit --seeds 2000
 python -m tests.views.every_commit --first 17 --seeds 1 --show      # one seed, with its plans
 
 Each task adds a *probe* to each of its commits, with its offsets and the rows of views that it publishes.
-The committed probes and their parcels give the order in which the input was taken. A view's table must always
-equal DuckDB's answer for the input up to an earlier probe, and never go back to an earlier one.
+The committed probes and their commit batches give the order in which the input was taken. A view's
+table must always equal DuckDB's answer for the input up to an earlier probe, and never go back to an
+earlier one.
 
 Most seeds make parts, steps and commits tiny, so that changes are cut into many commits. In some, the last
 view is added with a backfill while the app runs.
@@ -28,10 +29,10 @@ from flowlog.streams.api.table import Table
 from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.gathering import inbox
-from flowlog.streams.operators.gathering.parcels import unpack_part
+from flowlog.streams.operators.gathering.commit_batches import unpack_part
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.jobs import due_results, scheduler
-from flowlog.streams.runtime.results import parcel_writer
+from flowlog.streams.runtime.results import commit_batch_writer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.transports.memory.cluster import VirtualClock
 from flowlog.testing.workers import WorkerSimulation
@@ -53,7 +54,7 @@ class FalseAnswerError(AssertionError):
 class Probe:
     """What one commit of one task has read and published.
 
-    writer: the key of its parcel; None if it has sent none.
+    writer: the key of its commit batch; None if it has sent none.
     rows: by view, each changed key with its row, or None.
     mixed: the views whose scans have to wait after this commit.
     """
@@ -82,7 +83,7 @@ def flush_with_probe(views):
         }
         held = task.pipeline.views._views if task.pipeline.views else {}
         mixed = {name for name, view in held.items() if view.held.hold > 1}
-        writer = task.outputs.parcels._key if task.outputs.parcel_row_count() else None
+        writer = task.outputs.commit_batches._key if task.outputs.commit_batch_row_count() else None
         probe = Probe(
             task.partition, dict(task.next_offsets), task.wall_clock(), rows, mixed, writer
         )
@@ -136,7 +137,7 @@ class BusyRun(against_duckdb.Run):
             stack.enter_context(patch.object(Task, "flush", flush_with_probe(tables)))
             stack.enter_context(
                 patch.object(AppTopics, "maybe_trim")
-            )  # The parcels are read later.
+            )  # The commit batches are read later.
             for owner, name, value in self._small_sizes():
                 stack.enter_context(patch.object(owner, name, value))
             simulation = WorkerSimulation(
@@ -163,7 +164,7 @@ class BusyRun(against_duckdb.Run):
     def _small_sizes(self):
         random = self.random
         if random.random() < 0.7:
-            yield parcel_writer, "PART_BYTES", random.choice((1, 300))
+            yield commit_batch_writer, "PART_BYTES", random.choice((1, 300))
             yield inbox, "STEP_BYTES", 1
             yield Operator, "step_rows", random.choice((1, 2, 5))
             yield due_results, "CHUNK_ROWS", random.choice((1, 3))
@@ -204,7 +205,7 @@ class BusyRun(against_duckdb.Run):
 
 
 def probes_of(cluster) -> list[Probe]:
-    """The committed probes. Those with parcels are in the order of these, because two commits may overlap."""
+    """The committed probes. Those with commit batches are in the order of these, because two commits may overlap."""
     probes = [pickle.loads(message.value()) for message in cluster.read(PROBES)]
     parts = cluster.read(GATHER_TOPIC) if GATHER_TOPIC in cluster.topics else []
     writers = deque(x.key() for x in parts if x.key() and unpack_part(x.value()).is_last)

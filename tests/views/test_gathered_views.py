@@ -1,4 +1,4 @@
-"""A gathered view publishes only true answers: through parcels, large changes, jobs and deployments."""
+"""A gathered view publishes only true answers: through commit batches, large changes, jobs and deployments."""
 
 import json
 from contextlib import closing
@@ -8,9 +8,7 @@ import pytest
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.operators.gathering import inbox
-from flowlog.streams.operators.gathering.held_rows import HeldRows
-from flowlog.streams.operators.gathering.inbox import Inbox
-from flowlog.streams.operators.gathering.parcels import (
+from flowlog.streams.operators.gathering.commit_batches import (
     Load,
     Part,
     pack,
@@ -18,10 +16,12 @@ from flowlog.streams.operators.gathering.parcels import (
     unpack_part,
     unpack_rows,
 )
+from flowlog.streams.operators.gathering.held_rows import HeldRows
+from flowlog.streams.operators.gathering.inbox import Inbox
 from flowlog.streams.runtime.jobs import due_results
 from flowlog.streams.runtime.jobs.due_results import DueResultsJob
-from flowlog.streams.runtime.results import parcel_writer
-from flowlog.streams.runtime.results.parcel_writer import ParcelWriter
+from flowlog.streams.runtime.results import commit_batch_writer
+from flowlog.streams.runtime.results.commit_batch_writer import CommitBatchWriter
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.views_task import ViewsTask
 from flowlog.streams.state.memory import MemoryStore
@@ -81,7 +81,7 @@ def test_that_check_finds_a_view_that_holds_no_rows_back(monkeypatch):
     assert finds_a_false_answer(BusyRun)
 
 
-# Parcels
+# Commit batches
 
 
 @dataclass
@@ -92,10 +92,10 @@ class Message:
         return self.at
 
 
-def part(offset, name, *, channel="c", changelog_id="1"):
+def part(offset, name, *, exchange="c", changelog_id="1"):
     """The row for an inbox of a part such as "A2*": the second and last of writer A."""
     rows = pack_rows([(b"key", name.encode(), 1, None)])
-    data = pack(Part(name.endswith("*"), [Load(channel, "log", changelog_id, rows)]))
+    data = pack(Part(name.endswith("*"), [Load(exchange, "log", changelog_id, rows)]))
     return name[0].encode(), data, 1, Message(offset), 1
 
 
@@ -107,13 +107,13 @@ def emitted(box, *parts):
     return [message.value().decode() for _, messages in deliveries for message in messages]
 
 
-def restarted(box, store, channels):
+def restarted(box, store, exchanges):
     store.write(box.flush().changes, store.position())
-    return Inbox(store, channels)
+    return Inbox(store, exchanges)
 
 
 @pytest.mark.parametrize("commit_at", range(5))
-def test_an_inbox_emits_whole_parcels_once_whenever_it_restarts(commit_at):
+def test_an_inbox_emits_whole_commit_batches_once_whenever_it_restarts(commit_at):
     store = MemoryStore()
     parts = [part(offset, name) for offset, name in enumerate(["A1", "B1", "B2*", "A2*"])]
     box = Inbox(store, {"c": "1"})
@@ -128,10 +128,10 @@ def test_an_inbox_emits_whole_parcels_once_whenever_it_restarts(commit_at):
 def test_an_inbox_keeps_rows_for_later_code_and_drops_those_of_a_deleted_view():
     store = MemoryStore()
     box = Inbox(store, {"c": "1"})
-    parts = part(0, "A1*", channel="new"), part(1, "A2*", changelog_id="0"), part(2, "A3*")
+    parts = part(0, "A1*", exchange="new"), part(1, "A2*", changelog_id="0"), part(2, "A3*")
     assert emitted(box, *parts) == ["A3*"]
     box = restarted(box, store, {"c": "1", "new": "1"})
-    assert emitted(box, part(3, "A4*", channel="new")) == ["A1*", "A4*"]
+    assert emitted(box, part(3, "A4*", exchange="new")) == ["A1*", "A4*"]
 
 
 class SmallTopic:
@@ -148,14 +148,17 @@ class SmallTopic:
 
 
 @pytest.mark.parametrize("large_at", [None, 0, 20, 39])
-def test_a_commit_is_one_parcel_of_parts_that_fit_the_topic(large_at):
+def test_a_commit_is_one_commit_batch_of_parts_that_fit_the_topic(large_at):
     app = shop()
     app.view("totals", TOTALS)
-    [channel] = (write.channel for part in app.topology().sub_topologies for write in part.writes)
+    [exchange] = (write.exchange for part in app.topology().sub_topologies for write in part.writes)
     values = [b"%d" % number * (2_000 if number == large_at else 50) for number in range(40)]
     rows = [(b"key", value, 1, None, None) for value in values]
-    writer, sender = ParcelWriter([channel], "orders-0", {}, has_transactions=True), SmallTopic()
-    refused = [row[1] for _, (_, row) in writer.send(sender, {channel.name: rows})]
+    writer, sender = (
+        CommitBatchWriter([exchange], "orders-0", {}, has_transactions=True),
+        SmallTopic(),
+    )
+    refused = [row[1] for _, (_, row) in writer.send(sender, {exchange.name: rows})]
     assert refused == ([] if large_at is None else [values.pop(large_at)])
     assert [part.is_last for part in sender.parts] == [False] * (len(sender.parts) - 1) + [True]
     loads = [load for part in sender.parts for load in part.loads]
@@ -184,7 +187,7 @@ def with_rates(**options):
 def _small_steps(monkeypatch):
     small_steps(monkeypatch)
     monkeypatch.setattr(inbox, "STEP_BYTES", 1)
-    monkeypatch.setattr(parcel_writer, "PART_BYTES", 300)
+    monkeypatch.setattr(commit_batch_writer, "PART_BYTES", 300)
 
 
 @pytest.fixture
@@ -330,9 +333,9 @@ def test_rows_on_their_way_to_a_removed_view_go_with_its_changelog():
 
     with with_views("total").test() as t:
         fill(t)
-        [channel] = (name for name in t._worker.topology.channel_names() if "total" in name)
+        [exchange] = (name for name in t._worker.topology.channel_names() if "total" in name)
         t.deploy(with_views())
-        load = Load(channel, "shop-total-changelog", "", pack_rows([(b"all", b"", 1, None)]))
+        load = Load(exchange, "shop-total-changelog", "", pack_rows([(b"all", b"", 1, None)]))
         t._worker.cluster.write(
             GATHER_TOPIC, (b"orders-0", pack(Part(True, [load])), 1, None, None), 0, None
         )
@@ -344,8 +347,8 @@ def test_rows_on_their_way_to_a_removed_view_go_with_its_changelog():
         assert kept_count() == 0
 
 
-def test_without_transactions_each_part_is_a_parcel(monkeypatch):
-    monkeypatch.setattr(parcel_writer, "PART_BYTES", 1)
+def test_without_transactions_each_part_is_a_commit_batch(monkeypatch):
+    monkeypatch.setattr(commit_batch_writer, "PART_BYTES", 1)
     app = with_views("total", processing="at_least_once")
     with closing(WorkerSimulation(app, 0)) as simulation:
         for number in range(20):

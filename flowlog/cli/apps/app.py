@@ -147,7 +147,7 @@ def describe_command(app: str) -> None:
     inputs = input_rows(cluster, name, topology, chosen.note)
     for note in deleted_notes((row["topic"], row["deleted_unread"]) for row in inputs):
         chosen.note(f"warning: {note}")
-    for note in parcel_notes(name, inputs):
+    for note in commit_batch_notes(name, inputs):
         chosen.note(note)
     if waiting := waiting_count(inventory.positions):
         steps = listed(waiting_steps(inventory.positions))
@@ -357,10 +357,10 @@ def input_rows(
     return sorted(rows, key=lambda row: (row["sub_topology"] or 0, row["topic"]))
 
 
-def parcel_notes(app: str, inputs: Iterable[Row]) -> list[str]:
+def commit_batch_notes(app: str, inputs: Iterable[Row]) -> list[str]:
     """What the numbers of the gather topic mean, if it is among these `input_rows`."""
     return [
-        f"{row['topic']} is the input of the gathered views. Its numbers count parcels, each with"
+        f"{row['topic']} is the input of the gathered views. Its numbers count commit batches, each with"
         " many rows"
         for row in inputs
         if row["topic"] == gather_topic(app)

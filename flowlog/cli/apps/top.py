@@ -26,7 +26,7 @@ from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerAc
 from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.transports.direct.transport import admin_of
 
-from .app import input_rows, parcel_notes, refuse_unknown, resolve_app
+from .app import commit_batch_notes, input_rows, refuse_unknown, resolve_app
 from .live import live_screen
 
 READINGS_KEPT: Final = 3
@@ -172,7 +172,7 @@ class Readings:
         read = [*inputs, *connectors]
         deleted = deleted_notes((row["topic"], row["deleted_unread"] or 0) for row in read)
         notes += [f"warning: {note}" for note in deleted]
-        notes += parcel_notes(self._name, inputs)
+        notes += commit_batch_notes(self._name, inputs)
         notes += count_notes(activity, before, has_lag=any(row["lag"] for row in inputs))
         waiting = waiting_count(admin_of(self._cluster).positions(self._name))
         return _document(activity, inputs) | {

@@ -88,8 +88,8 @@ class GraphView(Struct, frozen=True):
 class GraphViewsTask(Struct, frozen=True):
     """The entry in an app's graph for the one task that runs all gathered views.
 
-    topic: its input, which is not drawn. Its counts and its lag are in *parcels*, each of which has the
-        rows of one commit of an earlier task, or a part of them.
+    topic: its input, which is not drawn. Its counts and its lag are in *commit batches*, each of which
+        has the rows of one commit of an earlier task, or a part of them.
     """
 
     sub_topology: int

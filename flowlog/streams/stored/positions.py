@@ -4,7 +4,7 @@ It holds stream time, the task's tables, the id of the app's definition, and the
 worker's identity is used to route queries, place standbys, and end its open transaction if it dies. The
 format is JSON, because tools display it. From `PACKED_FORMAT` on, JSON that is too long for Kafka's default
 limit is compressed, as `{"flowlog":6,"zip":"..."}`. From `VIEWS_FORMAT` on, the names of its stores and
-channels are abbreviated first, because one task has the stores of all gathered views.
+exchanges are abbreviated first, because one task has the stores of all gathered views.
 
 A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table. A *routed topic*
 carries an input's records to the tasks that have their keys after `flowlog app repartition`, and the
@@ -197,7 +197,7 @@ class TransactionWaits(msgspec.Struct, frozen=True, omit_defaults=True):
     """What the gathered views lack of their databases' transactions; see `jobs.transactions`.
 
     topics: those of the sources that they wait for.
-    offset: that of the first part of a parcel whose rows wait; None if none do.
+    offset: that of the first part of a commit batch whose rows wait; None if none do.
     incomplete: the views that hold their rows until a transaction or a snapshot is complete.
     views, frontiers: only during a rebuild; the views that wait for transactions, and their frontiers by topic.
     """
@@ -238,7 +238,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     writers: the times of the tasks that write its repartition topics; see `stream_time`.
     done: repartition records processed beyond the committed offset; see `merged_input`.
     sent: the highest timestamps that it has sent to repartition topics.
-    channels: those that it writes to the gather topic; see `passes/gathering.py`.
+    exchanges: those that it writes to the gather topic; see `passes/gathering.py`.
     first_times: of streams that have had only one record, far in the future; see `Horizon`.
     retimed, unused: by step, and the steps without a record so far; see `StepTimes`.
     stores: the names of its tables.
@@ -295,7 +295,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     writers: dict[str, str] = msgspec.field(default_factory=dict, name="w")
     done: dict[str, str] = msgspec.field(default_factory=dict, name="d")
     sent: dict[str, int] = msgspec.field(default_factory=dict, name="r")
-    channels: tuple[str, ...] = msgspec.field(default=(), name="ch")
+    exchanges: tuple[str, ...] = msgspec.field(default=(), name="ch")
     seen_ms: int = msgspec.field(default=-1, name="sn")
     is_settling: bool = msgspec.field(default=False, name="se")
     clocks: dict[str, int] = msgspec.field(default_factory=dict, name="ck")
@@ -393,11 +393,11 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def destinations(self) -> set[str]:
-        """The repartition topics and channels that the task writes."""
-        return {*self.sent, *self.channels}
+        """The repartition topics and exchanges that the task writes."""
+        return {*self.sent, *self.exchanges}
 
     def has_filled(self, target: str) -> bool:
-        """Whether the task has this table or writes this topic or channel, and owes it no backfill."""
+        """Whether the task has this table or writes this topic or exchange, and owes it no backfill."""
         if target in self.destinations and (self.walks or self.backfills):
             return False  # The rows of a table may still go there.
         is_known = target in self.stores or target in self.destinations or target in self.sinks
@@ -471,8 +471,8 @@ def _with_names(
     position: TaskPosition, convert: Callable[[Iterable[str]], Iterable[str]]
 ) -> TaskPosition:
     stores = tuple(convert(position.stores))
-    channels = tuple(convert(position.channels))
-    return structs.replace(position, stores=stores, channels=channels)
+    exchanges = tuple(convert(position.exchanges))
+    return structs.replace(position, stores=stores, exchanges=exchanges)
 
 
 def _abbreviated(names: Iterable[str]) -> Iterator[str]:

@@ -78,7 +78,7 @@ def start_position(
         retimed={
             step: time for position in oldest_first for step, time in position.retimed.items()
         },
-        channels=tuple({name: None for position in oldest_first for name in position.channels}),
+        exchanges=tuple({name: None for position in oldest_first for name in position.exchanges}),
         sent={
             topic: sent_ms for position in oldest_first for topic, sent_ms in position.sent.items()
         },

@@ -114,7 +114,7 @@ def _sub_topology(sub_topology: SubTopology) -> dict[str, Any]:
             dict.fromkeys([*sinks, *(topic for step in steps for topic in step["writes"])])
         ),
         "stores": [node.name for node in sub_topology.stores],
-        **({"note": "one task for all gathered views"} if sub_topology.channels else {}),
+        **({"note": "one task for all gathered views"} if sub_topology.exchanges else {}),
     }
 
 

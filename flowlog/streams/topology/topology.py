@@ -33,7 +33,7 @@ from .graph.nodes import (
     TableSourceNode,
 )
 from .graph.resources import DeclaredResource, Fakes, with_fakes
-from .graph.topics import Channel, Topic, TopicPattern, carrier_of
+from .graph.topics import Exchange, Topic, TopicPattern, carrier_of
 from .graph.walks import in_order, reaches
 from .operator_chain import OperatorChain
 from .placement import Placement
@@ -137,7 +137,7 @@ class Repartition:
     node: the step whose records go there.
     is_awaited: a downstream step depends on time, and must wait for results that are held back.
     holders: the writer's steps that may hold such results.
-    channel: the step's own channel, if the topic is the gather topic; see `passes/gathering.py`.
+    exchange: the step's own exchange, if the topic is the gather topic; see `passes/gathering.py`.
     """
 
     topic: Topic[Any, Any]
@@ -146,12 +146,12 @@ class Repartition:
     node: Node
     is_awaited: bool
     holders: frozenset[Node]
-    channel: Channel | None = None
+    exchange: Exchange | None = None
 
     @property
     def destination(self) -> Topic[Any, Any]:
-        """The topic or channel that takes the records of this step alone."""
-        return self.channel or self.topic
+        """The topic or exchange that takes the records of this step alone."""
+        return self.exchange or self.topic
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +161,7 @@ class SubTopology:
     stages: in an order in which each comes after those that it gets records from.
     writes: the repartition topics that its tasks write.
     pattern: it stands for this pattern, or is the copy for a matching topic; see `patterns`.
-    channels: in the views' task, a source for each channel that its gather topic carries.
+    exchanges: in the views' task, a source for each exchange that its gather topic carries.
     """
 
     number: int
@@ -169,16 +169,16 @@ class SubTopology:
     stages: tuple[Stage, ...]
     writes: tuple[Repartition, ...] = ()
     pattern: TopicPattern | None = None
-    channels: tuple[Source, ...] = ()
+    exchanges: tuple[Source, ...] = ()
 
     @property
     def entries(self) -> tuple[Source, ...]:
-        """The sources whose records its steps get: its channels, or else its topics."""
-        return self.channels or self.sources
+        """The sources whose records its steps get: its exchanges, or else its topics."""
+        return self.exchanges or self.sources
 
     @property
     def destinations(self) -> dict[Node, Topic[Any, Any]]:
-        """By the step that writes it, each of its repartition topics and channels."""
+        """By the step that writes it, each of its repartition topics and exchanges."""
         return {written.node: written.destination for written in self.writes}
 
     @property
@@ -259,10 +259,10 @@ class InternalTopic:
 
 @dataclass(frozen=True, slots=True)
 class ViewPlan:
-    """How an SQL view with hops runs; see `analysis/view_plans.py`.
+    """How an SQL view with exchanges runs; see `analysis/view_plans.py`.
 
     flaw: why it may show rows that were never true; "" if it cannot.
-    hops: those of its steps.
+    exchange_steps: those of its steps that hand their records to another task.
     stores: the names of those of its steps that have a store.
     obstacle: why it cannot be gathered; "" if it can.
     remedy: the change of the code that removes the flaw; "" if none does.
@@ -270,7 +270,7 @@ class ViewPlan:
 
     is_gathered: bool
     flaw: str
-    hops: tuple[Node, ...]
+    exchange_steps: tuple[Node, ...]
     stores: tuple[str, ...]
     obstacle: str
     remedy: str
@@ -287,9 +287,9 @@ class ViewFlaw(NamedTuple):
 
 
 class SourceWay(NamedTuple):
-    """The channels that a transactional source's rows leave its tasks by, and the tables before those."""
+    """The exchanges that a transactional source's rows leave its tasks by, and the tables before those."""
 
-    channels: tuple[str, ...]
+    exchanges: tuple[str, ...]
     tables: tuple[Node, ...]
 
 
@@ -297,12 +297,12 @@ class SourceWay(NamedTuple):
 class TransactionPlan:
     """The gathered views that show their databases' transactions whole; see `jobs.transactions`.
 
-    channels: those of these views, each with its view.
+    exchanges: those of these views, each with its view.
     ways: by the topic of each of their sources.
     """
 
     views: Mapping[str, ViewSources] = field(default_factory=dict)
-    channels: Mapping[str, str] = field(default_factory=dict)
+    exchanges: Mapping[str, str] = field(default_factory=dict)
     ways: Mapping[str, SourceWay] = field(default_factory=dict)
 
     def topics_in_step(self) -> set[str]:
@@ -324,7 +324,7 @@ class _Index:
         self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
         self.gathered_tables = {node.held_table.name for _, node in self.stores if node.held_table}
         for sub in sub_topologies:
-            for source in (*sub.sources, *sub.channels):
+            for source in (*sub.sources, *sub.exchanges):
                 self.readers.setdefault(source.topic.name, sub)
             for name in {written.topic.name for written in sub.writes}:
                 self.writers.setdefault(name, []).append(sub)
@@ -344,7 +344,7 @@ class Topology:
     placement: the default until `with_placement`.
     off: the steps that do not run, because the version is being built; see `build_scope`.
     roots: the steps that read the app's topics, in the order of their declaration.
-    view_plans: of the views that have hops. They are those of new views until `with_stored_views`.
+    view_plans: of the views that have exchanges. They are those of new views until `with_stored_views`.
     stored_views: what that function was given, if it had to change a plan.
     view_flaws: of all views that have one, whether it comes from their plans or from their input.
     outboxes: the topics through which async steps can get events, each with the name of its aggregate.
@@ -499,8 +499,8 @@ class Topology:
         return other + topic.removeprefix(self.app) if is_own else topic
 
     def channel_names(self) -> set[str]:
-        """The names by which dead letters and backfills know the channels of the gather topic."""
-        return {source.topic.name for sub in self.sub_topologies for source in sub.channels}
+        """The names by which dead letters and backfills know the exchanges of the gather topic."""
+        return {source.topic.name for sub in self.sub_topologies for source in sub.exchanges}
 
     def topic_sets(self) -> tuple[frozenset[str], ...]:
         """The topics of each sub-topology: partition p of all of them has to go to one worker."""
@@ -605,12 +605,12 @@ class Topology:
 
         They are also sorted for a step that `needs_order`, and upstream of another sorted topic,
         which keeps each writer's order. Never in a loop: tasks that read their own output would
-        wait for themselves. Nor the gather topic, whose parcels must stay whole. Nor an outbox, each
+        wait for themselves. Nor the gather topic, whose commit batches must stay whole. Nor an outbox, each
         partition of which has the records of one writer.
         """
         reader = self.sub_topology_of(repartition_topic)
         is_outbox = repartition_topic in self.outboxes
-        if reader.channels or is_outbox or self.is_in_loop(repartition_topic):
+        if reader.exchanges or is_outbox or self.is_in_loop(repartition_topic):
             return False
         return (
             len(reader.sources) > 1
@@ -625,7 +625,7 @@ class Topology:
     def needs_order(self, repartition_topic: str) -> bool:
         """Whether the topic's records reach a step that depends on their order."""
         reader = self.sub_topology_of(repartition_topic)
-        if reader.channels or self.is_in_loop(repartition_topic):
+        if reader.exchanges or self.is_in_loop(repartition_topic):
             return False
         if any(
             source.route and source.route.name == repartition_topic for source in reader.sources

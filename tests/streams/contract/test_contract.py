@@ -48,7 +48,7 @@ ONLY_WITHIN_A_BURST = {
     "sweep",
     "replaced row",
     "held row",
-    "part of a parcel",
+    "part of a commit batch",
 }
 """No store has these rows at rest. Workers are killed while they exist in tests/streams/runtime/jobs, in
 tests/views/test_gathered_views.py, and in the test of a loop."""

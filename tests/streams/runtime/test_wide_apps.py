@@ -76,10 +76,10 @@ def test_the_commits_of_200_views_fit_once_they_may_be_compressed():
 
 
 def test_the_commit_of_400_gathered_views_fits_once_its_names_are_abbreviated():
-    [part] = (part for part in wide_app(1)[0].topology().sub_topologies if part.channels)
+    [part] = (part for part in wide_app(1)[0].topology().sub_topologies if part.exchanges)
     suffixes = [node.name.removeprefix(view_names(1)[0]) for node in part.stores[1:]]
     stores = tuple(sorted(view + suffix for view in view_names(400) for suffix in suffixes))
-    position = TaskPosition(stores=stores, channels=("a b", "a b 1", "é"), format=VIEWS_FORMAT)
+    position = TaskPosition(stores=stores, exchanges=("a b", "a b 1", "é"), format=VIEWS_FORMAT)
     assert len(metadata := encode_position(position)) < KAFKA_LIMIT - 500
     assert decode_position(metadata) == position
     earlier = replace(position, format=PACKED_FORMAT)

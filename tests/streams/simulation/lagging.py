@@ -185,9 +185,11 @@ class TracedApp:
         self.app = fl.App("traced", partitions=self.partitions, wait=f"{self.wait_s}s")
         self.late = self.app.topic("late", value=Event)
         self.late_name = "late-rows" if self.kind == "view" else "late"
-        self.hops = [pick.choice((0, 0, 1, 2)) for _ in range(3)]
+        self.exchanges = [pick.choice((0, 0, 1, 2)) for _ in range(3)]
         if self.kind == "join":  # Both sides need the same keys.
-            self.hops = [1 + self.hops[0] % 2, 1, 0] if any(self.hops[:2]) else [0, 0, 0]
+            self.exchanges = (
+                [1 + self.exchanges[0] % 2, 1, 0] if any(self.exchanges[:2]) else [0, 0, 0]
+            )
         self.dated_at = {"view": "", "join": dated_at and "sides"}.get(self.kind, dated_at)
         ts = None if self.dated_at else "at"
         sides = [
@@ -196,7 +198,7 @@ class TracedApp:
         ]
         self.sides = [
             self._dated(self._moved(one, name, n), name, "sides")
-            for one, name, n in zip(sides, "ab", self.hops[:2], strict=True)
+            for one, name, n in zip(sides, "ab", self.exchanges[:2], strict=True)
         ]
         self.STEPS[self.kind](self).to(self.app.topic("out", value=list[int]))
         times = pick.sample(range(START_MS, START_MS + SPAN_MS), 40)
@@ -207,7 +209,7 @@ class TracedApp:
         ]
 
     def __str__(self):
-        return f"{self.kind}, grace {self.grace_ms}, wait {self.wait_s}, {self.partitions} partitions, hops {self.hops}, dated at {self.dated_at!r}"
+        return f"{self.kind}, grace {self.grace_ms}, wait {self.wait_s}, {self.partitions} partitions, exchanges {self.exchanges}, dated at {self.dated_at!r}"
 
     def _dated(self, stream, name, place):
         def dated(event: Event) -> Event:
@@ -219,13 +221,13 @@ class TracedApp:
             else stream
         )
 
-    def _moved(self, stream, name, hop_count):
+    def _moved(self, stream, name, exchange_count):
         """The last `by` gives a record the key that it came with."""
 
         def keep(event: Event, _: fl.State[int]) -> Event:
             return event
 
-        for left in reversed(range(hop_count)):
+        for left in reversed(range(exchange_count)):
             key_of = partial(_key_of, shift=left)
             moved = stream.by(key_of, name=f"{name}{left}", key=str)
             stream = self.app.stream(moved, name=f"{name}{left}-kept")(keep)
@@ -233,7 +235,7 @@ class TracedApp:
 
     def _merged(self):
         merged = self._dated(self.sides[0].merge(self.sides[1]), "m", "merge")
-        return self._dated(self._moved(merged, "m", self.hops[2]), "m", "end")
+        return self._dated(self._moved(merged, "m", self.exchanges[2]), "m", "end")
 
     def _windows(self, window):
         agg = fl.agg(ids=fl.collect("id"))

@@ -16,7 +16,7 @@ from tests.streams.test_erasable_aggregates import diary
 
 pytestmark = pytest.mark.thorough
 
-CHOSEN = "direct", "one-hop", "two-hops"
+CHOSEN = "direct", "one-exchange", "two-exchanges"
 SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 30))]
 
 
@@ -42,8 +42,8 @@ def lists(version=1):
         return sorted([*known, order])
 
     app.table(orders, name="direct")(add)
-    app.table(orders, by=customer, name="one-hop")(add)
-    app.table(numbered, by=customer, name="two-hops")(add).to("out")
+    app.table(orders, by=customer, name="one-exchange")(add)
+    app.table(numbered, by=customer, name="two-exchanges")(add).to("out")
     app.table(orders, by=product, name="products")(add)
     return app
 
@@ -169,7 +169,7 @@ def test_a_rebuild_reads_the_events_that_were_not_erased(seed):
         assert len([x for x in simulation.cluster.read("diary-notes-secrets") if x.value()]) == 3
 
 
-@pytest.mark.parametrize("tables", [(), ("two-hops",)])
+@pytest.mark.parametrize("tables", [(), ("two-exchanges",)])
 def test_a_rollback_brings_no_old_record_back_and_keeps_the_new_ones(tables):
     with closing(WorkerSimulation(lists(), 0)) as simulation:
 

@@ -244,7 +244,7 @@ def test_a_view_that_needs_several_commits_for_a_change_is_waited_for(monkeypatc
 )
 def test_a_commit_past_the_write_does_not_count_while_its_task_owes_rows(fields, words):
     part = Partition("shop-orders-commands", 0)
-    [[hop]] = Ways(OrderingShop().app.topology()).find(part.topic, "per_order")
+    [[leg]] = Ways(OrderingShop().app.topology()).find(part.topic, "per_order")
     position = TaskPosition(**{"stores": ("orders", "per_order")} | fields)
-    missing = write_progress._missing(hop, part, write_progress._Commit(5, position), 5)
+    missing = write_progress._missing(leg, part, write_progress._Commit(5, position), 5)
     assert (words in missing, bool(missing)) == (True, bool(words))

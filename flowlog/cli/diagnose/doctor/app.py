@@ -88,7 +88,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
         of_views += check_views_task(activity, first, inputs, "APP" if topology is None else given)
         is_full = any(finding.status == "warning" for finding in of_views)
         obstacle = obstacle_of(activity, first) or (FULL_CORE if is_full else "")
-        yield check_lag(inputs, given, obstacle, waiting=waiting, parcels=gather_topic(name))
+        yield check_lag(inputs, given, obstacle, waiting=waiting, views_topic=gather_topic(name))
         yield from (Finding("lag-seconds", "skipped", note) for note in notes)
     connectors = connector_rows(cluster, activity)
     yield from check_deleted([*inputs, *connectors])
@@ -230,17 +230,18 @@ def obstacle_of(activity: AppActivity, before: AppActivity) -> str:
 
 
 def check_lag(
-    inputs: Sequence[Row], app: str, obstacle: str = "", *, waiting: int = 0, parcels: str = ""
+    inputs: Sequence[Row], app: str, obstacle: str = "", *, waiting: int = 0, views_topic: str = ""
 ) -> Finding:
     """How long the oldest unread record has waited.
 
-    `waiting`: see `waiting_count`. `parcels`: the gather topic, whose lag does not count records.
+    `waiting`: see `waiting_count`. `views_topic`: the gather topic, whose lag does not count records.
     """
     lags = {row["topic"]: row["lag"] for row in inputs}
-    parcel_count = lags.pop(parcels, 0)
+    commit_batch_count = lags.pop(views_topic, 0)
     unread = plural(sum(lags.values()), "record") + " unread"
-    if parcel_count:
-        unread += f", and {plural(parcel_count, 'parcel')} of rows for the gathered views"
+    if commit_batch_count:
+        noun = "commit batch" if commit_batch_count == 1 else "commit batches"
+        unread += f", and {commit_batch_count:,} {noun} of rows for the gathered views"
     if waiting:
         unread += f", and {waiting:,} waiting for calls"
     worst = max(inputs, key=lambda row: row["lag_seconds"] or 0, default=None)
@@ -248,7 +249,7 @@ def check_lag(
     if worst is None or not worst["lag_seconds"]:
         return Finding("lag", status, unread)
     waited = short_duration(worst["lag_seconds"])
-    place = "a parcel" if worst["topic"] == parcels else f"in {worst['topic']}"
+    place = "a commit batch" if worst["topic"] == views_topic else f"in {worst['topic']}"
     message = f"{unread}; the oldest, {place}, has waited {waited}"
     if worst["lag_seconds"] < LAG_S:
         return Finding("lag", status, message)

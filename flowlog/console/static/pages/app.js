@@ -61,7 +61,7 @@ function Steps({ app, openLetters }) {
       title: "Kind",
       optional: true,
       cell: (step) =>
-        html`<${Badge}>${kinds.get(step.name) ?? (isViewsInput(activity, step.name) ? "read parcels" : "read topic")}<//>`,
+        html`<${Badge}>${kinds.get(step.name) ?? (isViewsInput(activity, step.name) ? "read commit batches" : "read topic")}<//>`,
     },
     {
       title: "Left out",
@@ -284,7 +284,7 @@ function App({ app, query }) {
   return html`<${Stats} items=${[
     ["Input", format.rate(app.rate)],
     ["Lag", format.count(app.lag && app.lag - app.waiting_parcels)],
-    app.waiting_parcels != null && ["Parcels for views", format.count(app.waiting_parcels)],
+    app.waiting_parcels != null && ["Batches for views", format.count(app.waiting_parcels)],
     ...(app.waiting ? [["Waiting for calls", format.count(app.waiting)]] : []),
     ["Behind", html`<${Waited} of=${app} />`],
     ["Workers", format.count(app.worker_count)],

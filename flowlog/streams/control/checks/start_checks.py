@@ -242,7 +242,7 @@ def _edited_inputs(
 def _has_missed_records(topology: Topology, inventory: Inventory, node: StoreNode) -> bool:
     """Whether the store has a changelog, and the last commits of its inputs were made without it."""
     # The last commit of the views' task still names its stores after all its views were removed.
-    gathering = (part for part in topology.sub_topologies if part.channels)
+    gathering = (part for part in topology.sub_topologies if part.exchanges)
     is_gathered = any(stage.node is node for part in gathering for stage in part.stages)
     if is_backfilled(node) or (node.name in inventory.tables and not is_gathered):
         return False
@@ -356,7 +356,7 @@ def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
     for sub_topology in topology.sub_topologies:
         sources = {source.topic.name for source in sub_topology.sources}
         if sources & consumed:
-            written = {write.topic.name for write in sub_topology.writes if not write.channel}
+            written = {write.topic.name for write in sub_topology.writes if not write.exchange}
             yield from sorted((written & consumed) - set(inventory.topics_of_commits(sources)))
 
 
@@ -621,7 +621,7 @@ def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[Change
     used = {topic for (topic, _), position in inventory.positions.items() if position.offset > 0}
     resumed = set(resumed_topics(topology, inventory))
     for sub_topology in topology.sub_topologies:
-        if sub_topology.channels:
+        if sub_topology.exchanges:
             for node in sub_topology.stores:
                 if node.backfill and _was_removed(topology, inventory, node):
                     yield _cannot_backfill(node.name, "it has rows of an earlier run", _NEW_NAME)

@@ -91,7 +91,7 @@ class _Version:
         app = self._app
         counts = self._counts
         is_partitioned = counts.get(changelog_topic(app, view), 0) > 1 or any(
-            repartition_topic(app, hop.name) in counts for hop in plan.hops
+            repartition_topic(app, step.name) in counts for step in plan.exchange_steps
         )
         if changelog_topic(app, view + HELD_SUFFIX) in counts:
             # With the topics of both plans, somebody else has made those of one.

@@ -271,7 +271,7 @@ def _as_version(live: Inventory, app: str) -> Inventory:
         (renamed(topic), number): structs.replace(
             position,
             sent={renamed(written): sent_ms for written, sent_ms in position.sent.items()},
-            channels=tuple(map(renamed, position.channels)),
+            exchanges=tuple(map(renamed, position.exchanges)),
         )
         for (topic, number), position in live.positions.items()
     }

@@ -249,7 +249,7 @@ def _part_of(task: SubTopology, olds: Sequence[TaskPosition]) -> TaskPosition:
         sent={
             name: time_ms for old in olds for name, time_ms in old.sent.items() if name in written
         },
-        channels=tuple({name: None for old in olds for name in old.channels if name in written}),
+        exchanges=tuple({name: None for old in olds for name in old.exchanges if name in written}),
         own_inputs=tuple(sorted({name for old in olds for name in old.own_inputs})),
         command_senders=tuple(sorted({name for old in olds for name in old.command_senders})),
         erasure=min(old.erasure for old in olds),

@@ -1,4 +1,4 @@
-"""The first step of the views' task: it passes on the rows of each parcel once all its parts are there.
+"""The first step of the views' task: it passes on the rows of each commit batch once all its parts are there.
 
 The parts of two writers may alternate in the gather topic. Each writer's last part has a star here:
 
@@ -6,12 +6,14 @@ The parts of two writers may alternate in the gather topic. Each writer's last p
     part        A1    B1    B2*   A2*
     it emits                B1 B2 A1 A2
 
-A large parcel is emitted in steps, as work that is `due`. The store has the parts that wait at a commit:
+A large commit batch is emitted in steps, as work that is `due`. The store has the parts that wait at a
+commit:
 
     "p" | offset, uint64                          ->  msgpack: [writer, the part]
-    "u" | offset, uint64 | place in it, uint32    ->  a load for an unknown channel
+    "u" | offset, uint64 | place in it, uint32    ->  a load for an unknown exchange
 
-While workers restart one by one with a new view, some write a channel that the views' task does not have yet.
+While workers restart one by one with a new view, some write an exchange that the views' task does not
+have yet.
 Such a load is kept until code with that view runs here, or until the view's changelog is deleted.
 
 The rows of a database's transactions first pass the queues of `waiting_rows`, which has further rows in the store.
@@ -31,7 +33,7 @@ from flowlog.streams.state.entry import Flushed, PendingWrites, unpack_value
 from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store, prefix_end
 
-from .parcels import Load, pack, unpack_load, unpack_part, unpack_rows
+from .commit_batches import Load, pack, unpack_load, unpack_part, unpack_rows
 from .waiting_rows import WaitingRows
 
 STEP_BYTES: Final = 1_000_000
@@ -41,10 +43,10 @@ _PARTS: Final = b"p"
 _UNKNOWN: Final = b"u"
 _unpack_stored: Final = msgspec.msgpack.Decoder(tuple[bytes, bytes]).decode
 
-INBOX_LAYOUT: Final = StoreLayout(RowKind("part of a parcel", PARTITION, Expiry.WHEN_DUE))
+INBOX_LAYOUT: Final = StoreLayout(RowKind("part of a commit batch", PARTITION, Expiry.WHEN_DUE))
 
 Delivery = tuple[str, Sequence[Any]]
-"""A channel, and messages of it."""
+"""An exchange, and messages of it."""
 
 
 class _WaitingPart(NamedTuple):
@@ -63,14 +65,14 @@ class Inbox(Operator):
     """The operator that reads the gather topic, and emits a `Delivery` for each load."""
 
     def __init__(self, store: Store, changelog_ids: Mapping[str, str]) -> None:
-        """`changelog_ids`: for each channel that this code has, the id that its loads must name."""
+        """`changelog_ids`: for each exchange that this code has, the id that its loads must name."""
         super().__init__()
         self._store = store
         self._changelog_ids = changelog_ids
         self._writes = PendingWrites()
         self.waiting = WaitingRows(store, self._writes)
         self._open: dict[bytes, list[_WaitingPart]] = {}
-        """By writer, the first parts of a parcel."""
+        """By writer, the first parts of a commit batch."""
         self._complete: deque[_WaitingPart] = deque()
         self._stored_offsets: set[int] = set()
         self._kept_loads: deque[bytes] = deque()
@@ -83,7 +85,7 @@ class Inbox(Operator):
             self._receive(_WaitingPart(offset, *_unpack_stored(unpack_value(stored)[1])))
         for row_key, stored in store.scan(_UNKNOWN, prefix_end(_UNKNOWN)):
             load = unpack_load(unpack_value(stored)[1])
-            if load.channel in changelog_ids:
+            if load.exchange in changelog_ids:
                 self._kept_loads.append(row_key)
             else:
                 self._note_unknown(row_key, load)
@@ -170,7 +172,7 @@ class Inbox(Operator):
         unpacked = unpack_part(part.data)
         self.waiting.note_offsets(unpacked.offsets)
         for place, load in enumerate(unpacked.loads):
-            if load.channel in self._changelog_ids:
+            if load.exchange in self._changelog_ids:
                 yield from self._open_load(load, part.offset, place)
             else:
                 row_key = _UNKNOWN + part.offset.to_bytes(8) + place.to_bytes(4)
@@ -190,9 +192,9 @@ class Inbox(Operator):
             yield from self._deliver(load, offset)
 
     def _deliver(self, load: Load, offset: int) -> Iterator[Delivery]:
-        known_ids = {load.changelog_id, self._changelog_ids[load.channel]} - {""}
+        known_ids = {load.changelog_id, self._changelog_ids[load.exchange]} - {""}
         if len(known_ids) < 2:  # Otherwise the rows are for a deleted view of the same name.
-            yield load.channel, unpack_rows(load, offset)
+            yield load.exchange, unpack_rows(load, offset)
 
 
 def turn_size(messages: Iterable[Any]) -> int:

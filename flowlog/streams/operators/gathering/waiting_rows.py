@@ -1,6 +1,6 @@
 """Keeps the rows of a database's transactions until the views' task has all their other rows too.
 
-Each channel has a queue for each partition of a source that feeds it. A queue is in the order of the rows'
+Each exchange has a queue for each partition of a source that feeds it. A queue is in the order of the rows'
 positions (see `log_positions`), and passes on those up to a *bound*, which `frontiers` chooses:
 
     orders-0      10  12 | 15            The bound is 13. So the view gets the transactions 10 and 12,
@@ -9,7 +9,7 @@ positions (see `log_positions`), and passes on those up to a *bound*, which `fro
 
 It shares the store of the inbox:
 
-    "w" | channel | 00 | topic | 00 | partition, uint32 | offset, uint64 | place, uint32   ->  a waiting load
+    "w" | exchange | 00 | topic | 00 | partition, uint32 | offset, uint64 | place, uint32   ->  a waiting load
     "o" | topic | 00 | partition, uint32   ->  the offset below which that partition's rows have arrived
     "c" | view                             ->  the view's `Cut`
 """
@@ -26,7 +26,7 @@ from flowlog.streams.log_positions import LogPosition
 from flowlog.streams.state.entry import PendingWrites, unpack_value
 from flowlog.streams.state.store import Store, prefix_end
 
-from .parcels import InputOffset, Load, Run, pack, split_load, unpack_load
+from .commit_batches import InputOffset, Load, Run, pack, split_load, unpack_load
 
 NOTHING: Final = LogPosition(-1, -1)
 EVERYTHING: Final = LogPosition(2**63, 0)
@@ -69,7 +69,7 @@ class WaitingLoad(NamedTuple):
 
 
 class _Queue:
-    """The waiting loads of one channel from one partition.
+    """The waiting loads of one exchange from one partition.
 
     It has only the first of them in memory, and those that came since the last commit.
     """
@@ -108,7 +108,7 @@ class _Queue:
 class WaitingRows:
     """The queues of the views' task, and what it knows of the rows that have passed them.
 
-    Until `follow` has named a channel's view, its queues pass on nothing.
+    Until `follow` has named an exchange's view, its queues pass on nothing.
     """
 
     def __init__(self, store: Store, writes: PendingWrites) -> None:
@@ -127,7 +127,7 @@ class WaitingRows:
         }
 
     def follow(self, views: Mapping[str, str | None]) -> None:
-        """Name the view of each channel that this code has; None if that view waits for no source."""
+        """Name the view of each exchange that this code has; None if that view waits for no source."""
         self._views = views
 
     def keep_cuts(self, views: Collection[str]) -> None:
@@ -146,14 +146,14 @@ class WaitingRows:
         """
         if not load.runs:
             return False
-        prefix = b"%b%b\0%b\0" % (_LOADS, load.channel.encode(), load.topic.encode())
+        prefix = b"%b%b\0%b\0" % (_LOADS, load.exchange.encode(), load.topic.encode())
         prefix += load.partition.to_bytes(4)
         queue = self._queues.get(prefix)
         if load.runs[0].position is None:
             earlier = [run for waiting in queue or () for run in waiting.load.runs]
             if not _may_share_keys(earlier, load.runs):
                 return False
-            if view := self._views.get(load.channel):
+            if view := self._views.get(load.exchange):
                 self.raise_cut(view, load.topic, max(run.position or NOTHING for run in earlier))
         waiting = WaitingLoad(prefix + offset.to_bytes(8) + place.to_bytes(4), load)
         self._writes.put(waiting.row_key, pack(load), 0, is_new=True)
@@ -180,13 +180,13 @@ class WaitingRows:
     def heads(self) -> Iterator[tuple[str, WaitingLoad]]:
         """The first load of each queue that waits for a bound, with its view."""
         for queue in self._queues.values():
-            if view := self._views.get(queue.head.load.channel):
+            if view := self._views.get(queue.head.load.exchange):
                 yield view, queue.head
 
-    def unknown_loads(self, channels: Collection[str]) -> Iterator[WaitingLoad]:
-        """The loads that wait for any other channel."""
+    def unknown_loads(self, exchanges: Collection[str]) -> Iterator[WaitingLoad]:
+        """The loads that wait for any other exchange."""
         for queue in self._queues.values():
-            if queue.head.load.channel not in channels:
+            if queue.head.load.exchange not in exchanges:
                 yield from queue
 
     def discard(self, row_keys: Iterable[bytes]) -> None:
@@ -208,7 +208,7 @@ class WaitingRows:
         bound = self._bound_of(load)
         positions = [run.position or NOTHING for run in load.runs]
         count = next((at for at, position in enumerate(positions) if position > bound), None)
-        if view := self._views[load.channel]:
+        if view := self._views[load.exchange]:
             self.raise_cut(view, load.topic, max(positions[:count]))
         if count is not None:
             load, rest = split_load(load, count)
@@ -246,10 +246,10 @@ class WaitingRows:
 
     def _is_due(self, queue: _Queue) -> bool:
         load = queue.head.load
-        return load.channel in self._views and queue.head.position <= self._bound_of(load)
+        return load.exchange in self._views and queue.head.position <= self._bound_of(load)
 
     def _bound_of(self, load: Load) -> LogPosition:
-        if (view := self._views[load.channel]) is None:
+        if (view := self._views[load.exchange]) is None:
             return EVERYTHING
         reached = self.cut_of(view).positions.get(load.topic, NOTHING)
         return max(reached, self.bounds.get((view, load.topic), NOTHING))

@@ -281,7 +281,7 @@ class Backfills(Share):
                 for number, end_offset in sorted(last.routed.get(topic, {}).items()):
                     yield Backfill(topic, self._checked_empty(names), 0, end_offset, number)
             elif source.is_repartition:
-                if task.sub_topology.channels:  # Each view has channels of its own.
+                if task.sub_topology.exchanges:  # Each view has exchanges of its own.
                     self._checked_empty(names)
                 elif offset:
                     raise cannot_backfill(names[0], f"other tables have read {topic} before")

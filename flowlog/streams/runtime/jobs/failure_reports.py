@@ -25,7 +25,7 @@ from flowlog.streams.operators.changing_rows.unreported import Place
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.analysis.upstream import topics_by_hop
+from flowlog.streams.topology.analysis.upstream import topics_by_exchange
 from flowlog.streams.topology.graph.nodes import StoreNode
 
 from .barrier import Positions
@@ -85,7 +85,7 @@ class ReportJob(Job[ReportShare]):
         super().__init__(tools)
         self._erased = tools.task_context.erased
         topology = tools.session_context.topics.topology
-        self._hops = cache(partial(topics_by_hop, topology))
+        self._topics_by_exchange = cache(partial(topics_by_exchange, topology))
         self._written = {
             topic: [written.topic.name for written in part.writes]
             for part in topology.sub_topologies
@@ -133,7 +133,7 @@ class ReportJob(Job[ReportShare]):
     def _check(self, shares: Sequence[ReportShare]) -> None:
         """The ends are read after the commits, so they include all that those have written."""
         positions = self._barriers.positions()
-        parts = {part for share in shares for hop in self._rounds(share.task) for part in hop}
+        parts = {part for share in shares for one in self._rounds(share.task) for part in one}
         ends = self._session_context.quick_admin.end_offsets(sorted(parts))
         for share in shares:
             task = share.task
@@ -157,10 +157,10 @@ class ReportJob(Job[ReportShare]):
 
     def _rounds(self, task: Task) -> deque[list[Partition]]:
         counts = self._session_context.topics.counts
-        hops = self._hops(task.id.sub_topology)
+        by_exchange = self._topics_by_exchange(task.id.sub_topology)
         return deque(
-            [Partition(topic, number) for topic in hop for number in range(counts[topic])]
-            for hop in hops
+            [Partition(topic, number) for topic in topics for number in range(counts[topic])]
+            for topics in by_exchange
         )
 
     def _has_passed(self, part: Partition, end: int, task: Task, positions: Positions) -> bool:

@@ -144,7 +144,7 @@ class LayoutJob(Job[LayoutShare]):
         )
         if self._wants_packed_format:  # An app without commits begins at once.
             tools.session_context.formats.allows(PACKED_FORMAT)
-        self._awaits_views_format = any(part.channels for part in topology.sub_topologies)
+        self._awaits_views_format = any(part.exchanges for part in topology.sub_topologies)
         self._ask_for_views_format()
 
     def _ask_for_views_format(self) -> None:

@@ -161,7 +161,7 @@ class ReplayJob(Job[ReplayShare]):
         place = place_of(letter, topics.topology, topics.counts)
         sources = topics.topology.source_topics()
         for part in topics.topology.sub_topologies if place else ():
-            if any(place and place[0] == channel.topic.name for channel in part.channels):
+            if any(place and place[0] == exchange.topic.name for exchange in part.exchanges):
                 return part.topics[0], 0
         if place is not None and place[0] in sources and 0 <= place[1] < topics.counts[place[0]]:
             return place

@@ -66,7 +66,7 @@ class TransactionJob(Job[Share]):
 
     def join(self, task: Task, last: TaskPosition) -> Share:
         plan = self._topology.transactions
-        if task.sub_topology.channels:
+        if task.sub_topology.exchanges:
             return WaitingShare(task, self._topology, last, is_on=self._is_on(last))
         if self._is_needed and plan.ways.keys() & task.sub_topology.topics:
             return SourceShare(task, plan, is_on=self._has_format)

@@ -61,16 +61,16 @@ def graph_of(topology: Topology, flawed: Iterable[FlawedView] = ()) -> Graph:
     }
     described = describe_views(topology)
     views = tuple(GraphView(**view | advice.get(view["name"], {})) for view in described)
-    gathering = (sub for sub in topology.sub_topologies if sub.channels)
+    gathering = (sub for sub in topology.sub_topologies if sub.exchanges)
     task = next((GraphViewsTask(sub.number, sub.topics[0]) for sub in gathering), None)
     return Graph(tuple(steps.values()), tuple(topics), tuple(tables), tuple(edges), views, task)
 
 
 def _in_order(sub: SubTopology) -> list[Node]:
-    """The steps to draw. A channel is drawn as an arrow from its writer, so its reader is left out."""
+    """The steps to draw. An exchange is drawn as an arrow from its writer, so its reader is left out."""
     own = {node for node, _ in routes(sub, (source.node for source in sub.entries))}
-    ordered: list[Node] = [source.node for source in sub.sources if not sub.channels]
-    ordered += dict.fromkeys(child for source in sub.channels for child in source.node.children)
+    ordered: list[Node] = [source.node for source in sub.sources if not sub.exchanges]
+    ordered += dict.fromkeys(child for source in sub.exchanges for child in source.node.children)
     for node in ordered:
         ordered += [child for child in node.children if child in own and child not in ordered]
     return ordered
@@ -109,7 +109,9 @@ def _edges(app: str, sub: SubTopology, node: Node) -> Iterator[Edge]:
 def _targets(sub: SubTopology, node: Node) -> Iterator[str]:
     """A `by=` has no box of its own: the records go straight to its repartition topic."""
     topics = [
-        written.topic.name for written in sub.writes if written.node is node and not written.channel
+        written.topic.name
+        for written in sub.writes
+        if written.node is node and not written.exchange
     ]
     for child in node.children:
         if not (topics and leads_to_state(child)):

@@ -9,7 +9,7 @@ from flowlog.streams.ports import OUT_KEY, OutRow, Refused, Sender, SignedRows
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.graph.nodes import Node
 
-from .parcel_writer import Origin, ParcelWriter
+from .commit_batch_writer import CommitBatchWriter, Origin
 
 
 class SentBy(NamedTuple):
@@ -35,8 +35,8 @@ class Outputs:
         self._refuse = refuse
         self.filters: list[Callable[[str, list[OutRow]], None]] = []
         """Each may replace or remove some of a topic's rows before they are sent."""
-        self.parcels: ParcelWriter | None = None
-        """Set if the task writes channels."""
+        self.commit_batches: CommitBatchWriter | None = None
+        """Set if the task writes exchanges."""
         self._is_commit_next = False
         self._rows: dict[str, list[OutRow]] = {}
         self._partitions: dict[str, list[int]] = {}
@@ -57,21 +57,21 @@ class Outputs:
 
     def row_count(self) -> int:
         """How many results could be sent before the commit."""
-        return sum(map(len, self._rows.values())) - self.parcel_row_count()
+        return sum(map(len, self._rows.values())) - self.commit_batch_row_count()
 
-    def parcel_row_count(self) -> int:
-        """How many rows wait in channels."""
-        channels = self.parcels.channels if self.parcels else ()
-        return sum(len(self._rows.get(channel, ())) for channel in channels)
+    def commit_batch_row_count(self) -> int:
+        """How many rows wait in exchanges."""
+        exchanges = self.commit_batches.exchanges if self.commit_batches else ()
+        return sum(len(self._rows.get(exchange, ())) for exchange in exchanges)
 
-    def note_origin(self, channels: Iterable[str], origin: Origin) -> None:
-        """Give this origin to those rows of the channels that have none yet."""
-        assert self.parcels is not None, "it writes these channels"
-        for channel in channels:
-            self.parcels.note_origin(channel, len(self._rows.get(channel, ())), origin)
+    def note_origin(self, exchanges: Iterable[str], origin: Origin) -> None:
+        """Give this origin to those rows of the exchanges that have none yet."""
+        assert self.commit_batches is not None, "it writes these exchanges"
+        for exchange in exchanges:
+            self.commit_batches.note_origin(exchange, len(self._rows.get(exchange, ())), origin)
 
-    def end_parcel(self) -> None:
-        """Let the next `drain` send the rows of the channels too. A commit must follow it."""
+    def end_commit_batch(self) -> None:
+        """Let the next `drain` send the rows of the exchanges too. A commit must follow it."""
         self._is_commit_next = True
 
     def append_to(self, topic: str) -> Callable[[OutRow], Any]:
@@ -121,8 +121,8 @@ class Outputs:
 
     def quiet_s(self, topic: str, now_s: float) -> float:
         """For how long no keyed row went to the topic, counted from the first call after one."""
-        is_gather_topic = self.parcels is not None and topic == self.parcels.topic
-        if self.parcel_row_count() if is_gather_topic else self._rows.get(topic):
+        is_gather_topic = self.commit_batches is not None and topic == self.commit_batches.topic
+        if self.commit_batch_row_count() if is_gather_topic else self._rows.get(topic):
             return 0.0
         return now_s - self._quiet_since_s.setdefault(topic, now_s)
 
@@ -132,10 +132,12 @@ class Outputs:
 
     def drain(self, sender: Sender) -> None:
         """Pass all buffered rows to the sender."""
-        refused = self._send_parcel(sender, self.parcels) if self.parcels else []
-        channels = self.parcels.channels if self.parcels else ()
+        refused = (
+            self._send_commit_batch(sender, self.commit_batches) if self.commit_batches else []
+        )
+        exchanges = self.commit_batches.exchanges if self.commit_batches else ()
         for topic, rows in self._rows.items():
-            if rows and topic not in channels:
+            if rows and topic not in exchanges:
                 self._filter(topic, rows)
                 signature = self._signatures.get(topic)
                 sent = rows if signature is None else SignedRows(rows, signature)
@@ -160,18 +162,22 @@ class Outputs:
         for change in self.filters:
             change(topic, rows)
 
-    def _send_parcel(self, sender: Sender, parcels: ParcelWriter) -> list[tuple[str, Refused]]:
-        is_due = self._is_commit_next or not parcels.has_transactions
+    def _send_commit_batch(
+        self, sender: Sender, commit_batches: CommitBatchWriter
+    ) -> list[tuple[str, Refused]]:
+        is_due = self._is_commit_next or not commit_batches.has_transactions
         self._is_commit_next = False
-        by_channel = {name: rows for name in parcels.channels if (rows := self._rows.get(name))}
-        if not (is_due and (by_channel or parcels.offsets)):
+        by_exchange = {
+            name: rows for name in commit_batches.exchanges if (rows := self._rows.get(name))
+        }
+        if not (is_due and (by_exchange or commit_batches.offsets)):
             return []
-        for channel, rows in by_channel.items():
-            self._filter(channel, rows)
-        refused = list(parcels.send(sender, by_channel))
-        for rows in by_channel.values():
+        for exchange, rows in by_exchange.items():
+            self._filter(exchange, rows)
+        refused = list(commit_batches.send(sender, by_exchange))
+        for rows in by_exchange.values():
             rows.clear()
-            self._quiet_since_s.pop(parcels.topic, None)
+            self._quiet_since_s.pop(commit_batches.topic, None)
         return refused
 
     def _send(self, sender: Sender, topic: str, rows: Sequence[OutRow]) -> Sequence[Refused]:

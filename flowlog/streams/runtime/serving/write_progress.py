@@ -25,7 +25,7 @@ from flowlog.streams.queries.query import Page, key_query
 from flowlog.streams.queries.write_tokens import Write, checksum_of, foreign_write_error
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.stored.positions import TaskPosition, decode_position
-from flowlog.streams.topology.analysis.ways import Hop, Ways
+from flowlog.streams.topology.analysis.ways import Leg, Ways
 from flowlog.streams.topology.passes.patterns import pattern_of
 from flowlog.streams.topology.topology import TaskId
 
@@ -131,10 +131,10 @@ class WriteProgress:
         yield from self._pass_write(first, write, table)
         if first.has_commands and not write.is_decided:
             yield from self._pass_ends([first], table, None)
-        for hops in rounds:
-            yield from self._pass_ends(hops, table, partitions)
+        for legs in rounds:
+            yield from self._pass_ends(legs, table, partitions)
             # A command may be copied to its key's partition, once.
-            yield from self._pass_ends([hop for hop in hops if hop.has_commands], table, None)
+            yield from self._pass_ends([leg for leg in legs if leg.has_commands], table, None)
         if read is not None:
             self._shown[read] = max(write.offset, self._shown.get(read, -1))
 
@@ -147,14 +147,14 @@ class WriteProgress:
         if write.partition >= topics.counts[write.topic]:
             raise foreign_write_error(write, f"{self._context.app} reads no partition {part}")
 
-    def _pass_write(self, hop: Hop, write: Write, table: str) -> Iterator[str]:
+    def _pass_write(self, leg: Leg, write: Write, table: str) -> Iterator[str]:
         """Wait for the commit of the write itself."""
         part = Partition(write.topic, write.partition)
         end = write.offset + 1
         check_s = time.monotonic() + END_CHECK_S
         if write.offset < 0:
             end = (yield from self._answer(self._ends, [part]))[part]
-        for missing in self._pass(hop, {part: end}, table):
+        for missing in self._pass(leg, {part: end}, table):
             if time.monotonic() >= check_s:
                 check_s = inf
                 ends = yield from self._answer(self._ends, [part], missing)
@@ -163,33 +163,33 @@ class WriteProgress:
             yield missing
 
     def _pass_ends(
-        self, hops: Collection[Hop], table: str, partitions: Collection[int] | None
+        self, legs: Collection[Leg], table: str, partitions: Collection[int] | None
     ) -> Iterator[str]:
-        """Wait for commits up to the ends that the hops' topics have now."""
+        """Wait for commits up to the ends that the legs' topics have now."""
         parts = {
-            hop.topic: [
-                Partition(hop.topic, number)
-                for number in range(self._context.topics.counts[hop.topic])
-                if partitions is None or number in partitions or hop.goes_on or hop.has_commands
+            leg.topic: [
+                Partition(leg.topic, number)
+                for number in range(self._context.topics.counts[leg.topic])
+                if partitions is None or number in partitions or leg.goes_on or leg.has_commands
             ]
-            for hop in hops
+            for leg in legs
         }
         if wanted := [part for own in parts.values() for part in own]:
             ends = yield from self._answer(self._ends, wanted)
-            for hop in hops:
-                yield from self._pass(hop, {part: ends[part] for part in parts[hop.topic]}, table)
+            for leg in legs:
+                yield from self._pass(leg, {part: ends[part] for part in parts[leg.topic]}, table)
 
-    def _pass(self, hop: Hop, ends: Mapping[Partition, int], table: str) -> Iterator[str]:
-        """Wait until a hop's tasks have committed these offsets, and have written the table."""
+    def _pass(self, leg: Leg, ends: Mapping[Partition, int], table: str) -> Iterator[str]:
+        """Wait until a leg's tasks have committed these offsets, and have written the table."""
         started_s = time.monotonic()
         missing = ""
         left = [part for part, end in ends.items() if end]
         fetched: Mapping[Partition, _Commit] = {}
         while left:
             part = left[-1]
-            commit = self._local_commit(hop, part) or fetched.get(part)
-            if commit and not (missing := _missing(hop, part, commit, ends[part])):
-                if hop.has_table and commit is fetched.get(part):
+            commit = self._local_commit(leg, part) or fetched.get(part)
+            if commit and not (missing := _missing(leg, part, commit, ends[part])):
+                if leg.has_table and commit is fetched.get(part):
                     yield from self._await_store(table, part, ends[part], commit)
                 left.pop()
             elif commit and commit is not fetched.get(part):
@@ -198,9 +198,9 @@ class WriteProgress:
                 pause_s = _pause_s(started_s) if commit else 0.0
                 fetched = yield from self._answer(self._commits, left, missing, pause_s)
 
-    def _local_commit(self, hop: Hop, part: Partition) -> _Commit | None:
+    def _local_commit(self, leg: Leg, part: Partition) -> _Commit | None:
         """The last commit of a task that runs here. Its stores have been written by then."""
-        task = self.session.tasks.running.get(TaskId(hop.reader.number, part.number))
+        task = self.session.tasks.running.get(TaskId(leg.reader.number, part.number))
         if task is None:
             return None
         offset = task.committed_offsets.get(part.topic, 0)  # First, because it is set last.
@@ -273,7 +273,7 @@ def _pause_s(started_s: float) -> float:
     return min(0.002 + (time.monotonic() - started_s) / 30, RETRY_S)
 
 
-def _missing(hop: Hop, part: Partition, commit: _Commit, end: int) -> str:
+def _missing(leg: Leg, part: Partition, commit: _Commit, end: int) -> str:
     """What a task has yet to do for the records below an offset; "" if nothing."""
     offset, position = commit
     if position is None or position.loading:
@@ -282,13 +282,13 @@ def _missing(hop: Hop, part: Partition, commit: _Commit, end: int) -> str:
         calls = [step for step, stored in position.calls.items() if stored.count]
         held = f", whose task has open calls of {min(calls)}" if calls else ""
         return f"{part} (at offset {offset} of {end}){held}"
-    if position.settled_offset(part.topic, offset, hop.calls_beside) < end:
+    if position.settled_offset(part.topic, offset, leg.calls_beside) < end:
         waiting = (step for step, stored in position.calls.items() if stored.has_records)
-        steps = sorted(set(waiting) - hop.calls_beside)
+        steps = sorted(set(waiting) - leg.calls_beside)
         return f"the calls of {', '.join(steps) or 'a step'} behind {part}"
     if position.due:
         return f"the results of {position.due[0].step}"
-    if incomplete := hop.targets.intersection(position.transactions.incomplete):
+    if incomplete := leg.targets.intersection(position.transactions.incomplete):
         return f"the sources of {min(incomplete)}, to complete their transactions"
-    unfilled = (target for target in hop.targets if not position.has_filled(target))
+    unfilled = (target for target in leg.targets if not position.has_filled(target))
     return next((f"the backfill of {target} from {part}" for target in unfilled), "")

@@ -192,7 +192,7 @@ class OldRecords:
         later = reader.writes
         takes_all = (
             writer.window_bytes
-            or reader.channels
+            or reader.exchanges
             or writer.is_outbox
             or writer.name in self._rekeyed
             or any(not written.node.carries_rows for written in later)

@@ -31,12 +31,12 @@ from flowlog.streams.operators.steps.cron_clock import CronClock
 from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.progress.waits import Lateness
 from flowlog.streams.runtime.results.cause_writer import CauseWriter
+from flowlog.streams.runtime.results.commit_batch_writer import CommitBatchWriter
 from flowlog.streams.runtime.results.counters import Tally, TaskCounts
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.runtime.results.missed_rows import MissedRows
 from flowlog.streams.runtime.results.newer_rows import NewerRows
 from flowlog.streams.runtime.results.output_metadata import OutputMetadata
-from flowlog.streams.runtime.results.parcel_writer import ParcelWriter
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.runtime.results.unreported import Unreported
 from flowlog.streams.serdes.serde import Serde
@@ -147,16 +147,16 @@ class Pipeline:
         """Encodes what steps send, and applies `on_error=` to their failures."""
         self.outputs = self.writer.outputs
         """The rows for topics that the worker has not taken yet."""
-        if channels := [written.channel for written in sub_topology.writes if written.channel]:
-            self.outputs.parcels = ParcelWriter(
-                channels,
+        if exchanges := [written.exchange for written in sub_topology.writes if written.exchange]:
+            self.outputs.commit_batches = CommitBatchWriter(
+                exchanges,
                 f"{sub_topology.topics[0]}-{partition}",
                 task_context.topic_ids,
                 has_transactions=task_context.has_transactions,
             )
         self.views: ViewsTask | None = None
-        """Only in the task of the gathered views, whose input comes in *channels* of one topic."""
-        if sub_topology.channels:
+        """Only in the task of the gathered views, whose input comes in exchanges of one topic."""
+        if sub_topology.exchanges:
             self.views = ViewsTask(
                 sub_topology, task_context.wall_clock, self._holds.filling_stores
             )
@@ -264,21 +264,21 @@ class Pipeline:
             topic = source.topic.name
             self._runs[topic] = self._bind(source.chain, source.node, topic)
         if self.views is not None:
-            self._bind_channels()
+            self._bind_exchanges()
         elif self.writer.traces is None:
             self._bind_ways()
 
-    def _bind_channels(self) -> None:
-        """Let the steps that read the channels take what the inbox emits."""
+    def _bind_exchanges(self) -> None:
+        """Let the steps that read the exchanges take what the inbox emits."""
         [gather_topic] = self.sub_topology.topics
         runs = {
             source.topic.name: self._bind(source.chain, source.node, gather_topic)
-            for source in self.sub_topology.channels
+            for source in self.sub_topology.exchanges
         }
 
         def deliver(deliveries: Sequence[Delivery]) -> None:
-            for channel, messages in deliveries:
-                runs[channel](
+            for exchange, messages in deliveries:
+                runs[exchange](
                     take_eras(messages) if self._task_context.erased.requests else messages
                 )
 
@@ -460,9 +460,9 @@ class Pipeline:
         return self._task_context.counters.snapshot().get(self.id, TaskCounts())
 
     def dirty_count(self) -> int:
-        """How many keys, and rows of channels, wait for the next commit."""
+        """How many keys, and rows of exchanges, wait for the next commit."""
         key_count = sum(stage.dirty_count() for stage in self.operator_stages)
-        return key_count + self.outputs.parcel_row_count()
+        return key_count + self.outputs.commit_batch_row_count()
 
     def pin_changes(self) -> bool:
         """Count the changes since the last commit in the memory budget, until the next; False if too many."""

@@ -12,8 +12,8 @@ from typing import Any, Final
 from zlib import crc32
 
 from flowlog.streams.log_positions import parse_position, position_text
+from flowlog.streams.runtime.results.commit_batch_writer import UNKNOWN_ORIGIN, Origin
 from flowlog.streams.runtime.results.outputs import Outputs
-from flowlog.streams.runtime.results.parcel_writer import UNKNOWN_ORIGIN, Origin
 
 from .stages import OperatorStage
 
@@ -27,13 +27,13 @@ class TransactionInput:
     def __init__(
         self,
         outputs: Outputs,
-        channels: Collection[str],
+        exchanges: Collection[str],
         tables: Sequence[OperatorStage],
         time_of: Callable[[OperatorStage], int],
     ) -> None:
-        """`tables`: those between the topic and its `channels`, in order. `time_of` gives their stream time."""
+        """`tables`: those between the topic and its `exchanges`, in order. `time_of` gives their stream time."""
         self._outputs = outputs
-        self._channels = channels
+        self._exchanges = exchanges
         self._tables = tables
         self._time_of = time_of
 
@@ -41,12 +41,12 @@ class TransactionInput:
         """Process these messages with `run_steps`."""
         if any(table.operator.dirty_count() for table in self._tables):
             self._flush_tables()  # A job has changed them.
-        self._outputs.note_origin(self._channels, UNKNOWN_ORIGIN)
+        self._outputs.note_origin(self._exchanges, UNKNOWN_ORIGIN)
         for text, same in groupby(messages, position_text):
             run_steps(transaction := list(same))
             self._flush_tables()
             origin = Origin(parse_position(text), self._keys_of(transaction))
-            self._outputs.note_origin(self._channels, origin)
+            self._outputs.note_origin(self._exchanges, origin)
 
     def _flush_tables(self) -> None:
         for table in self._tables:

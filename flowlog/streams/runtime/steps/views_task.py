@@ -1,7 +1,7 @@
 """Tells the views in the views' task when they may publish; see `topology/passes/gathering.py`.
 
 A view has *settled* when no step before its table has work left. Its rows are then the exact answer for the
-parcels that the task has taken, at one reading of the clock.
+commit batches that the task has taken, at one reading of the clock.
 """
 
 from __future__ import annotations

@@ -174,7 +174,7 @@ class StateCheck:
         if len(begun) < len(last.walks) or (begun and any(walk.migration for walk in due)):
             raise unfinished_walk(last.walks[0].table)
         # The due work of the views' task is in its stores, and its new steps get no row before their walk.
-        if last.due and any(walk.migration or not sub_topology.channels for walk in due):
+        if last.due and any(walk.migration or not sub_topology.exchanges for walk in due):
             raise unfinished_results(last.due[0].step)
         for node in sub_topology.stores:
             is_new = start.position and node.name not in last.stores

@@ -371,7 +371,7 @@ class Task:
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
         self.shares.flush()
-        self.outputs.end_parcel()
+        self.outputs.end_commit_batch()
         self.progress.write_watermarks(joint_watermarks)
         return True
 
@@ -402,7 +402,9 @@ class Task:
             reads_joint_watermarks=self._has_repartitions,
             passes_origins=any(node.events for node in self.sub_topology.stores),
             acts_on_new_events=self._acts_on_new_events,
-            channels=tuple(self.outputs.parcels.channels) if self.outputs.parcels else (),
+            exchanges=tuple(self.outputs.commit_batches.exchanges)
+            if self.outputs.commit_batches
+            else (),
             **self.pipeline.step_times.position_fields(),
             **self.progress.position_fields(),
             **self.shares.position_fields(),

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from flowlog.base.text_values import listed
+from flowlog.streams.operators.gathering.commit_batches import InputOffset
 from flowlog.streams.operators.gathering.frontiers import Frontiers
 from flowlog.streams.operators.gathering.inbox import Inbox
-from flowlog.streams.operators.gathering.parcels import InputOffset
 from flowlog.streams.runtime.steps.transaction_input import TransactionInput
 from flowlog.streams.stored.positions import NO_WAITS, TaskPosition, TransactionWaits
 from flowlog.streams.topology.topology import Topology, TransactionPlan
@@ -41,13 +41,15 @@ class SourceShare(Share):
         """Send positions and offsets from now on."""
         task = self.task
         pipeline = self.task.pipeline
-        assert task.outputs.parcels is not None, "it writes channels"
+        assert task.outputs.commit_batches is not None, "it writes exchanges"
         self._is_on = task.progress.needs_commit = True
         for topic, way in self._ways.items():
-            task.outputs.parcels.sources |= dict.fromkeys(way.channels, (topic, task.partition))
+            task.outputs.commit_batches.sources |= dict.fromkeys(
+                way.exchanges, (topic, task.partition)
+            )
             tables = [stage for stage in pipeline.operator_stages if stage.node in way.tables]
             pipeline.transactions[topic] = TransactionInput(
-                task.outputs, way.channels, tables, lambda stage: pipeline.time_of(stage.node)
+                task.outputs, way.exchanges, tables, lambda stage: pipeline.time_of(stage.node)
             )
 
     def flush(self) -> None:
@@ -61,8 +63,8 @@ class SourceShare(Share):
             for topic in self._ways
         )
         if offsets != self._sent:
-            assert task.outputs.parcels is not None, "it writes channels"
-            task.outputs.parcels.offsets = self._sent = offsets
+            assert task.outputs.commit_batches is not None, "it writes exchanges"
+            task.outputs.commit_batches.offsets = self._sent = offsets
 
 
 class WaitingShare(Share):
@@ -91,7 +93,7 @@ class WaitingShare(Share):
     def start(self) -> None:
         if isinstance(inbox := self.task.pipeline.operator_stages[0].operator, Inbox):
             self._inbox = inbox  # A rebuild may leave it out.
-            inbox.waiting.follow(dict.fromkeys(self._channels()))
+            inbox.waiting.follow(dict.fromkeys(self._exchanges()))
         if self._is_on:
             self.turn_on()
 
@@ -104,9 +106,9 @@ class WaitingShare(Share):
         left_out = {step.public_name for step in self._topology.off if step.has_store}
         views = {view: sources for view, sources in plan.views.items() if view not in left_out}
         waiting = self._inbox.waiting
-        names = self._channels()
+        names = self._exchanges()
         waiting.follow(
-            {name: view if (view := plan.channels.get(name)) in views else None for name in names}
+            {name: view if (view := plan.exchanges.get(name)) in views else None for name in names}
         )
         waiting.keep_cuts(views)
         self.frontiers = Frontiers(views, waiting)
@@ -120,8 +122,8 @@ class WaitingShare(Share):
             if not (waiting.cut_of(view).has_begun or next(task.stores[view].scan(b"", None), None))
         )
 
-    def _channels(self) -> list[str]:
-        return [source.topic.name for source in self.task.sub_topology.channels]
+    def _exchanges(self) -> list[str]:
+        return [source.topic.name for source in self.task.sub_topology.exchanges]
 
     def _is_incomplete(self, view: str) -> bool:
         frontiers = self.frontiers

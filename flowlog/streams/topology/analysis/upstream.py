@@ -70,20 +70,20 @@ def steps_behind(sub_topology: SubTopology) -> set[Node]:
     return steps_from(*(source.node for source in sub_topology.sources))
 
 
-def topics_by_hop(topology: Topology, number: int) -> list[list[str]]:
+def topics_by_exchange(topology: Topology, number: int) -> list[list[str]]:
     """The topics that lead to a sub-topology, the farthest first. A loop is gone round a few times."""
     inputs = defaultdict[str, set[str]](set)
     for part in topology.sub_topologies:
         for name in part.written_topics:
             inputs[name].update(part.topics)
-    hops: list[list[str]] = []
+    by_exchange: list[list[str]] = []
     topics = set(topology.sub_topologies[number].topics)
     seen = set[str]()
-    while topics and len(hops) <= len(seen):
-        hops.insert(0, sorted(topics))
+    while topics and len(by_exchange) <= len(seen):
+        by_exchange.insert(0, sorted(topics))
         seen |= topics
         topics = {earlier for topic in topics for earlier in inputs[topic]}
-    return hops
+    return by_exchange
 
 
 def written_by(node: Node) -> set[str | None]:

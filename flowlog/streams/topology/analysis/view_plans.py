@@ -1,7 +1,7 @@
 """Decides which SQL views are *gathered* in the views' task, and which stay partitioned.
 
-A *hop* is a step that hands its records to another task: it changes the key before a store, or it leads to a
-view's clock. See `passes/gathering.py` for what becomes of the hops of a gathered view.
+A step is an exchange if it changes the key before a store, or leads to a view's clock.
+See `passes/gathering.py` for what becomes of the exchanges of a gathered view.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def plan_views(
     stored: Mapping[str, bool],
     transactional_topics: Collection[str],
 ) -> dict[str, ViewPlan]:
-    """The plan of each view that has hops.
+    """The plan of each view that has exchanges.
 
     Args:
         writers: the steps that would write a repartition topic if no view were gathered.
@@ -86,7 +86,7 @@ class _Planner:
         self._roots = roots
         self._writers = writers
         self._stored = stored
-        self._hops = defaultdict[str, list[Node]](list)
+        self._exchanges = defaultdict[str, list[Node]](list)
         self._stores = defaultdict[str, list[str]](list)
         self._results: dict[str, Node] = {}
         for step in steps:
@@ -96,42 +96,51 @@ class _Planner:
             if step.has_store:
                 self._stores[step.in_view.view].append(step.name)
             if step in writers or any(child.time.shows_present for child in step.children):
-                self._hops[step.in_view.view].append(step)
-        self._all_hops = {hop for hops in self._hops.values() for hop in hops}
-        self._obstacles = {view: why for view in self._hops if (why := self._own_obstacle(view))}
+                self._exchanges[step.in_view.view].append(step)
+        self._all_exchanges = {
+            exchange for exchanges in self._exchanges.values() for exchange in exchanges
+        }
+        self._obstacles = {
+            view: why for view in self._exchanges if (why := self._own_obstacle(view))
+        }
 
     def plans(self) -> dict[str, ViewPlan]:
         while obstacles := dict(self._shared_obstacles(gathered := self._wanted())):
             self._obstacles |= obstacles
-        return {view: self._plan(view, gathered) for view in self._hops}
+        return {view: self._plan(view, gathered) for view in self._exchanges}
 
     def _plan(self, view: str, gathered: Collection[str]) -> ViewPlan:
         flaw = self._flaw(view, gathered)
         obstacle = self._obstacles.get(view, _NONE)
-        hops = tuple(self._hops[view])
+        exchanges = tuple(self._exchanges[view])
         stores = tuple(self._stores[view])
-        return ViewPlan(view in gathered, flaw.reason, hops, stores, obstacle.reason, flaw.remedy)
+        return ViewPlan(
+            view in gathered, flaw.reason, exchanges, stores, obstacle.reason, flaw.remedy
+        )
 
     def _wanted(self) -> set[str]:
-        free = self._hops.keys() - self._obstacles.keys()
+        free = self._exchanges.keys() - self._obstacles.keys()
         views = {view for view in free if self._stored.get(view) or self._may_be_false(view)}
         for view in list(views):
             views.update(self._views_read_by(view, through=free))
         return views & free
 
     def _steps_before(self, view: str, through: Collection[str]) -> set[Node]:
-        """The view's steps and the earlier ones, back to the hops that are not those of these views."""
+        """The view's steps and the earlier ones, back to the exchanges that are not those of these views."""
 
         def earlier(step: Node) -> Iterable[Node]:
-            is_other_hop = step in self._all_hops or step in self._writers
-            if is_other_hop and step.public_name not in through:
+            is_other_exchange = step in self._all_exchanges or step in self._writers
+            if is_other_exchange and step.public_name not in through:
                 return ()
             return *step.parents, *step.tables_read
 
         return reachable([self._results[view]], earlier)
 
     def _views_read_by(self, view: str, through: Collection[str]) -> set[str]:
-        return {hop.public_name for hop in self._steps_before(view, through) & self._all_hops}
+        return {
+            exchange.public_name
+            for exchange in self._steps_before(view, through) & self._all_exchanges
+        }
 
     def _may_be_false(self, view: str) -> bool:
         """Whether the view could show a false row if it and the views that it reads were partitioned.
@@ -142,13 +151,13 @@ class _Planner:
         """
         if not self._results[view].emits_updates:
             return False
-        steps = self._steps_before(view, through=self._hops.keys())
-        hops = steps & self._all_hops
+        steps = self._steps_before(view, through=self._exchanges.keys())
+        exchanges = steps & self._all_exchanges
         topics = (step.read_topic.name for step in steps if step.read_topic)
-        if len(hops) > 1 or not self._transactional_topics.isdisjoint(topics):
+        if len(exchanges) > 1 or not self._transactional_topics.isdisjoint(topics):
             return True
-        before_hop = reachable(hops, lambda step: steps.intersection(step.parents))
-        return not all(step.keeps_records_whole for step in before_hop)
+        before_exchange = reachable(exchanges, lambda step: steps.intersection(step.parents))
+        return not all(step.keeps_records_whole for step in before_exchange)
 
     def _own_obstacle(self, view: str) -> _Obstacle | None:
         result = self._results[view]
@@ -157,12 +166,12 @@ class _Planner:
             return ASKED
         if result.in_view.has_grace:
             return _TIMED
-        if any(map(is_guarded, self._hops[view])):
+        if any(map(is_guarded, self._exchanges[view])):
             # All gathered views share one stream time, so other views' inputs would move that step's.
-            timed = (step for step in steps_from(*self._hops[view]) if step.time.refuses_ahead)
+            timed = (step for step in steps_from(*self._exchanges[view]) if step.time.refuses_ahead)
             name = min(step.public_name for step in timed)
             return _Obstacle.of_reader(f"its rows reach {name}, which goes by time", name)
-        for step in sorted(steps_from(*self._hops[view]), key=lambda step: step.name):
+        for step in sorted(steps_from(*self._exchanges[view]), key=lambda step: step.name):
             if step.needs_order and not follows_changes(step):
                 reason = f"its rows reach {step.public_name}, which needs them in the order of time"
                 return _Obstacle.of_reader(reason, step.public_name)
@@ -170,32 +179,42 @@ class _Planner:
 
     def _shared_obstacles(self, views: Collection[str]) -> Iterator[tuple[str, _Obstacle]]:
         """The views that keep the views' task from being a task of its own, with the reasons."""
-        gathered_hops = {hop for view in views for hop in self._hops[view]}
-        other_hops = set(self._writers) - gathered_hops
-        inside = self._steps_in_tasks(_readers(gathered_hops), other_hops)
-        behind = self._steps_in_tasks(_readers(other_hops), gathered_hops | other_hops)
-        outside = behind | self._steps_in_tasks(self._roots, gathered_hops | other_hops)
+        gathered_exchanges = {exchange for view in views for exchange in self._exchanges[view]}
+        other_exchanges = set(self._writers) - gathered_exchanges
+        inside = self._steps_in_tasks(_readers(gathered_exchanges), other_exchanges)
+        behind = self._steps_in_tasks(
+            _readers(other_exchanges), gathered_exchanges | other_exchanges
+        )
+        outside = behind | self._steps_in_tasks(self._roots, gathered_exchanges | other_exchanges)
         shared = [(step, step) for step in inside & outside if step.has_store]
         shared += [
             (table, step) for step in outside for table in step.tables_read if table in inside
         ]
         shared += [(step, step) for step in inside if not outside.isdisjoint(step.tables_read)]
         for met, step in sorted(shared, key=lambda pair: pair[1].name):
-            nearest = reachable([met], lambda node: () if node in gathered_hops else node.parents)
+            nearest = reachable(
+                [met], lambda node: () if node in gathered_exchanges else node.parents
+            )
             reason = f"{step.public_name} combines it with partitioned input"
-            for hop in nearest & gathered_hops:
-                yield hop.public_name, _Obstacle.of_reader(reason, step.public_name)
+            for exchange in nearest & gathered_exchanges:
+                yield exchange.public_name, _Obstacle.of_reader(reason, step.public_name)
         if not shared:
-            for hop in self._steps_after_task(inside, gathered_hops, other_hops) & gathered_hops:
-                yield hop.public_name, _BEHIND_VIEWS
+            for exchange in (
+                self._steps_after_task(inside, gathered_exchanges, other_exchanges)
+                & gathered_exchanges
+            ):
+                yield exchange.public_name, _BEHIND_VIEWS
 
     def _steps_after_task(
-        self, inside: set[Node], gathered_hops: set[Node], other_hops: set[Node]
+        self, inside: set[Node], gathered_exchanges: set[Node], other_exchanges: set[Node]
     ) -> set[Node]:
         """The steps of all tasks that the views' task feeds. If one of those fed it too, they would be a loop."""
-        all_hops = gathered_hops | other_hops
-        starts = [*([root] for root in self._roots), *(_readers([hop]) for hop in other_hops)]
-        tasks = [self._steps_in_tasks(start, all_hops) for start in starts]
+        all_exchanges = gathered_exchanges | other_exchanges
+        starts = [
+            *([root] for root in self._roots),
+            *(_readers([exchange]) for exchange in other_exchanges),
+        ]
+        tasks = [self._steps_in_tasks(start, all_exchanges) for start in starts]
         stores = [
             {step for step in task if step.has_store}
             | {table for step in task for table in step.tables_read}
@@ -205,7 +224,7 @@ class _Planner:
         fed_stores = set[Node]()
         left = set(range(len(tasks)))
         while True:
-            readers = set(_readers((inside | fed) & other_hops))
+            readers = set(_readers((inside | fed) & other_exchanges))
             reached = {
                 index
                 for index in left
@@ -218,8 +237,8 @@ class _Planner:
             fed_stores.update(*(stores[index] for index in reached))
 
     @staticmethod
-    def _steps_in_tasks(starts: Iterable[Node], hops: Collection[Node]) -> set[Node]:
-        return set[Node]().union(*(steps_in_task(start, hops) for start in starts))
+    def _steps_in_tasks(starts: Iterable[Node], exchanges: Collection[Node]) -> set[Node]:
+        return set[Node]().union(*(steps_in_task(start, exchanges) for start in starts))
 
     def _flaw(self, view: str, gathered: Collection[str]) -> _Obstacle:
         if not self._may_be_false(view):
@@ -234,6 +253,6 @@ class _Planner:
         return _Obstacle(f"it reads {other}, which is partitioned", remedy)
 
 
-def _readers(hops: Iterable[Node]) -> list[Node]:
-    """The steps that get their records through these hops."""
-    return [child for hop in hops for child in hop.children if leads_to_state(child)]
+def _readers(exchanges: Iterable[Node]) -> list[Node]:
+    """The steps that get their records through these exchanges."""
+    return [child for exchange in exchanges for child in exchange.children if leads_to_state(child)]

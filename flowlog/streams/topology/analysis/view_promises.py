@@ -58,14 +58,14 @@ class _Views:
         }
         parts = topology.sub_topologies
         writes = [written for part in parts for written in part.writes]
-        self._writers = {written.node for written in writes if not written.channel}
+        self._writers = {written.node for written in writes if not written.exchange}
         self._routed = {
             source.node for part in parts for source in part.sources if source.route is not None
         }
-        hops = self._writers | {written.node for written in writes}
+        exchange_steps = self._writers | {written.node for written in writes}
         self._transactional = topology.transactional_topics()
         self._in_task_of = {
-            root: steps_in_task(root, hops)
+            root: steps_in_task(root, exchange_steps)
             for root in topology.roots
             if root.topic.name in self._transactional
         }
@@ -141,12 +141,12 @@ class _Views:
                     yield ViewFlaw(reason, "write that join in SQL")
         for part in self._topology.sub_topologies:
             for written in part.writes:
-                if written.channel and written.node in before & changing:
-                    hops = part.destinations
+                if written.exchange and written.node in before & changing:
+                    exchange_steps = part.destinations
                     topics = [
                         source.topic.name
                         for source in part.sources
-                        if written.node in steps_in_task(source.node, hops)
+                        if written.node in steps_in_task(source.node, exchange_steps)
                     ]
                     if len(topics) > 1 and not self._transactional.isdisjoint(topics):
                         reason = f"it merges {' and '.join(topics)}, which a Python step joins"
@@ -170,20 +170,22 @@ class _Views:
             for view, own in topics.items()
             for group in [_connected(view, neighbours)]
         }
-        channels = {
-            written.node: written.channel.name
+        exchanges = {
+            written.node: written.exchange.name
             for part in self._topology.sub_topologies
             for written in part.writes
-            if written.channel and written.node.public_name in views
+            if written.exchange and written.node.public_name in views
         }
         ways = {}
         for root, steps in self._in_task_of.items():
-            if hops := [hop for hop in channels if hop in steps]:
-                on_way = steps & reachable(hops, lambda step: step.parents)
+            if writers := [step for step in exchanges if step in steps]:
+                on_way = steps & reachable(writers, lambda step: step.parents)
                 tables = tuple(step for step in self._steps if step in on_way and step.buffers)
-                ways[root.topic.name] = SourceWay(tuple(channels[hop] for hop in hops), tables)
+                ways[root.topic.name] = SourceWay(
+                    tuple(exchanges[step] for step in writers), tables
+                )
         return TransactionPlan(
-            views, {name: hop.public_name for hop, name in channels.items()}, ways
+            views, {name: step.public_name for step, name in exchanges.items()}, ways
         )
 
     def _awaited_topics(self, view: str) -> frozenset[str]:

@@ -1,6 +1,6 @@
 """Finds the *way* from a topic to a table: the topics and steps that a record passes between the two.
 
-A *hop* is the part of a way within one task. A way does not go round a loop: a result that comes back to a
+A *leg* is the part of a way within one task. A way does not go round a loop: a result that comes back to a
 step which has led to it counts as a new write. So a payment whose answer is a command to its own order is
 not on the way to the order's projections.
 """
@@ -20,15 +20,15 @@ from flowlog.streams.topology.topology import SubTopology, Topology
 from .upstream import written_by
 
 Place = str | tuple[int, Node]
-"""A topic or a channel, or a step with the number of its sub-topology."""
+"""A topic or an exchange, or a step with the number of its sub-topology."""
 Edges = Mapping[Place, Collection[Place]]
 
 
-class Hop(NamedTuple):
+class Leg(NamedTuple):
     """A topic on a way, and what its reader does on that way.
 
     calls_beside: the reader's async steps that are not on the way.
-    targets: its stores on the way, and the repartition topics and channels by which the way goes on.
+    targets: its stores on the way, and the repartition topics and exchanges by which the way goes on.
     has_table: the reader has the table.
     goes_on: the way leads from the reader to another topic.
     has_commands: the topic has an aggregate's commands.
@@ -43,7 +43,7 @@ class Hop(NamedTuple):
     has_commands: bool
 
 
-Way = Sequence[Sequence[Hop]]
+Way = Sequence[Sequence[Leg]]
 """In rounds: a record has reached the topics of a round once it has passed all earlier rounds."""
 
 
@@ -134,7 +134,7 @@ class Ways:
         ]
 
     def _rounds(self, edges: Edges, topic: str, goal: Place) -> Way:
-        rounds: list[list[Hop]] = []
+        rounds: list[list[Leg]] = []
         entries = {topic}
         topic_count = sum(isinstance(place, str) for place in edges)
         # A loop that can be entered at two places is still there. No record passes more topics than these.
@@ -144,18 +144,18 @@ class Ways:
                 by_topic[self._carriers[entry]] |= _reached(
                     edges[entry], lambda place: () if isinstance(place, str) else edges[place]
                 )
-            rounds.append([self._hop(name, by_topic[name], goal) for name in sorted(by_topic)])
+            rounds.append([self._leg(name, by_topic[name], goal) for name in sorted(by_topic)])
             reached = set[Place]().union(*by_topic.values())
             entries = {place for place in reached if isinstance(place, str)}
         return rounds
 
-    def _hop(self, topic: str, places: Collection[Place], goal: Place) -> Hop:
+    def _leg(self, topic: str, places: Collection[Place], goal: Place) -> Leg:
         reader = self.topology.sub_topology_of(topic)
         steps = set(map(_step_at, places))
         calling = (stage.node for stage in reader.stages if stage.node.concurrency)
         stores = {store.name for store in reader.stores if store in steps}
         destinations = {written.name for written in reader.destinations.values()}
-        return Hop(
+        return Leg(
             topic,
             reader,
             calls_beside=frozenset(step.name for step in calling if step not in steps),

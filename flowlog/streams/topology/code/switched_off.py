@@ -47,7 +47,7 @@ def without_steps(topology: Topology, off: frozenset[Node], checks: RecordChecks
         replace(
             sub,
             sources=tuple(source_of(sub, source) for source in sub.sources),
-            channels=tuple(source_of(sub, source) for source in sub.channels),
+            exchanges=tuple(source_of(sub, source) for source in sub.exchanges),
             stages=tuple(stage_of(sub, stage) for stage in sub.stages),
         )
         for sub in topology.sub_topologies

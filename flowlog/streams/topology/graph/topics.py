@@ -77,12 +77,12 @@ class Topic[K, V]:
         return int(partition)
 
 
-class Channel(Topic[Any, Any]):
-    """A stand-in for the repartition topic of a gathered view's hop.
+class Exchange(Topic[Any, Any]):
+    """A stand-in for the repartition topic of a gathered view's step.
 
     It does not exist on the cluster.
 
-    Its rows travel in the parcels of the `carrier`, to a store that has the `changelog`.
+    Its rows travel in the commit batches of the `carrier`, to a store that has the `changelog`.
     """
 
     def __init__(self, replaced: Topic[Any, Any], carrier: Topic[Any, Any], changelog: str) -> None:
@@ -101,8 +101,8 @@ def subclass_watch(topic: Topic[Any, Any]) -> SubclassWatch:
 
 
 def carrier_of(topic: Topic[Any, Any]) -> Topic[Any, Any]:
-    """The topic on the cluster that has the records of this topic or channel."""
-    return topic.carrier if isinstance(topic, Channel) else topic
+    """The topic on the cluster that has the records of this topic or exchange."""
+    return topic.carrier if isinstance(topic, Exchange) else topic
 
 
 class TopicPattern(Topic[Any, Any]):

@@ -207,7 +207,7 @@ def wiring_of(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
         facts = [
             *node.wiring_facts(delays_ms[node]),
             *(node.in_view.facts if node.in_view else []),
-            *([Gathered()] if sub_topology.channels else []),
+            *([Gathered()] if sub_topology.exchanges else []),
         ]
         texts[node.name] = tuple(sorted({fact.text for fact in facts}))
     return texts

@@ -11,7 +11,7 @@ from flowlog.streams.topology.graph.nodes import (
     SourceNode,
     TableSourceNode,
 )
-from flowlog.streams.topology.graph.topics import Channel, Topic
+from flowlog.streams.topology.graph.topics import Exchange, Topic
 from flowlog.streams.topology.graph.walks import (
     steps_in_task,
 )
@@ -31,7 +31,7 @@ class Compilation:
     declared: the topics that the app names, also if no step uses them.
     topology: the result so far.
     needless_repartitions: the steps that get no such topic; see `analysis.single_partition`.
-    repartitions: by the step that writes it, each repartition topic or channel.
+    repartitions: by the step that writes it, each repartition topic or exchange.
     readers: the step that reads each such topic, with the one that writes it.
     parts: the roots and readers of each sub-topology.
     """
@@ -53,11 +53,11 @@ class Compilation:
         return [step for step in self.steps if isinstance(step, kind)]
 
     def written_behind(self, root: Node) -> Mapping[Node, Topic[Any, Any]]:
-        """The `repartitions` as they apply in a root's task. The views' task writes no channel."""
-        if not isinstance(root.read_topic, Channel):
+        """The `repartitions` as they apply in a root's task. The views' task writes no exchange."""
+        if not isinstance(root.read_topic, Exchange):
             return self.repartitions
         written = self.repartitions.items()
-        return {step: topic for step, topic in written if not isinstance(topic, Channel)}
+        return {step: topic for step, topic in written if not isinstance(topic, Exchange)}
 
     def steps_behind(self, roots: Iterable[Node]) -> list[Node]:
         """The steps of the task that reads these, in order."""

@@ -13,7 +13,7 @@ from flowlog.streams.topology.graph.nodes import (
     Node,
     SourceNode,
 )
-from flowlog.streams.topology.graph.topics import Channel, Topic
+from flowlog.streams.topology.graph.topics import Exchange, Topic
 from flowlog.streams.topology.graph.walks import (
     leads_to_state,
     steps_in_task,
@@ -26,7 +26,7 @@ def group_sources(app: Compilation) -> None:
     """Group the sources whose records meet in a table or a join, in the order of their first sources.
 
     Streams that are only merged do not have to be read together, nor to have as many partitions.
-    All channels are read by one task.
+    All exchanges are read by one task.
     """
     readers = {_reader(topic, writer): writer for writer, topic in app.repartitions.items()}
     app.readers.update(readers.items())
@@ -37,7 +37,7 @@ def group_sources(app: Compilation) -> None:
         stores = set[object](step for step in steps if step.has_store)
         members = [root]
         stores |= {table for step in steps for table in step.tables_read}
-        if isinstance(root.topic, Channel):
+        if isinstance(root.topic, Exchange):
             stores.add(root.topic.carrier)
         separate = []
         for part in parts:

@@ -10,9 +10,10 @@ transfer may be in the credits before it is in the debits. Gathered views have o
     transfers-1  ─┬─ key by payee ─┼─ the gather topic ─ inbox ──┴─ debits ──┘
                   └─ key by payer ─┘
 
-Each *hop* into the task writes a *channel* in place of its repartition topic. All that one commit writes to
-its channels travels as one *parcel*, and the inbox passes on only whole parcels. Hops within the task hand
-their rows on in memory. A view's table holds its rows back while a step before it has work left.
+A step that sends rows into the task writes an `Exchange` in place of its repartition topic. All that one
+commit writes to its exchanges travels as one commit batch, and the inbox passes on only whole batches.
+Exchanges within the task hand their rows on in memory. A view's table holds its rows back while a step
+before it has work left.
 
 The graph of steps is the same for both plans. Rationale: docs/decisions/0255-gathered-views.md.
 """
@@ -28,7 +29,7 @@ from flowlog.streams.topology.analysis.view_promises import with_view_promises
 from flowlog.streams.topology.graph.names import HELD_SUFFIX, INBOX, changelog_topic, gather_topic
 from flowlog.streams.topology.graph.nodes import Node, SourceNode
 from flowlog.streams.topology.graph.nodes.gathering import HeldRowsNode, InboxNode
-from flowlog.streams.topology.graph.topics import Channel, Topic
+from flowlog.streams.topology.graph.topics import Exchange, Topic
 from flowlog.streams.topology.graph.walks import leads_to_state, reachable, steps_in_task
 
 from .compilation import Compilation, Root
@@ -36,26 +37,31 @@ from .repartitions import repartition_of
 
 
 def gather_views(app: Compilation) -> None:
-    """Replace the repartition topics of the gathered views by channels, or by nothing."""
+    """Replace the repartition topics of the gathered views by exchanges, or by nothing."""
     if app.needless_repartitions:
         return  # A single run on one partition shows its results only at the end.
     stored = app.topology.stored_views
     transactional = app.topology.transactional_topics()
     plans = plan_views(app.roots, app.steps, app.repartitions, stored, transactional)
     app.update(view_plans=plans)
-    gathered_hops = {hop for plan in plans.values() if plan.is_gathered for hop in plan.hops}
-    if not gathered_hops:
+    gathered = {step for plan in plans.values() if plan.is_gathered for step in plan.exchange_steps}
+    if not gathered:
         return
-    all_hops = gathered_hops.union(app.repartitions)
+    exchange_steps = gathered.union(app.repartitions)
     readers = [
-        child for hop in all_hops - gathered_hops for child in hop.children if leads_to_state(child)
+        child
+        for step in exchange_steps - gathered
+        for child in step.children
+        if leads_to_state(child)
     ]
-    outside = {step for start in (*app.roots, *readers) for step in steps_in_task(start, all_hops)}
+    outside = {
+        step for start in (*app.roots, *readers) for step in steps_in_task(start, exchange_steps)
+    }
     carrier = Topic[Any, Any](gather_topic(app.topology.app), key_serde=BYTES, value_serde=BYTES)
-    for hop in filter(gathered_hops.__contains__, app.steps):
-        app.repartitions.pop(hop, None)
-        if hop in outside:
-            app.repartitions[hop] = _channel(app.topology.app, hop, carrier)
+    for step in filter(gathered.__contains__, app.steps):
+        app.repartitions.pop(step, None)
+        if step in outside:
+            app.repartitions[step] = _exchange(app.topology.app, step, carrier)
 
 
 def find_view_promises(app: Compilation) -> None:
@@ -64,18 +70,18 @@ def find_view_promises(app: Compilation) -> None:
         app.topology = with_view_promises(app.topology)
 
 
-def _channel(app: str, hop: Node, carrier: Topic[Any, Any]) -> Channel:
-    readers = filter(leads_to_state, hop.children)
+def _exchange(app: str, writer: Node, carrier: Topic[Any, Any]) -> Exchange:
+    readers = filter(leads_to_state, writer.children)
     up_to_stores = reachable(readers, lambda step: () if step.has_store else step.children)
     store = min(step.name for step in up_to_stores if step.has_store)
-    return Channel(repartition_of(app, hop), carrier, changelog_topic(app, store))
+    return Exchange(repartition_of(app, writer), carrier, changelog_topic(app, store))
 
 
 def gather_source(readers: Sequence[Root]) -> tuple[SourceNode, InboxNode]:
-    """The step that reads the gather topic, and the inbox between it and these readers of channels."""
-    channels = tuple(reader.topic for reader in readers if isinstance(reader.topic, Channel))
-    source = SourceNode(name=INBOX, key_serde=BYTES, value_serde=BYTES, topic=channels[0].carrier)
-    inbox = InboxNode(name=INBOX, channels=channels)
+    """The step that reads the gather topic, and the inbox between it and these readers of exchanges."""
+    exchanges = tuple(reader.topic for reader in readers if isinstance(reader.topic, Exchange))
+    source = SourceNode(name=INBOX, key_serde=BYTES, value_serde=BYTES, topic=exchanges[0].carrier)
+    inbox = InboxNode(name=INBOX, exchanges=exchanges)
     source.add(inbox)
     for reader in readers:
         inbox.add(reader)

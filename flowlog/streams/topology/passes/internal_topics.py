@@ -46,7 +46,7 @@ def _repartition_topics(part: SubTopology, readers: Mapping[Node, Node]) -> Iter
 
     They are partitioned like the topics that are read with them, or else like their sources.
     """
-    if part.channels:
+    if part.exchanges:
         yield InternalTopic(part.topics[0], "repartition", REPARTITION_CONFIG, (), partitions=1)
         return
     own = [source for source in part.sources if source.is_repartition]

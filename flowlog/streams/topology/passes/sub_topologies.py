@@ -21,7 +21,7 @@ from flowlog.streams.topology.code.stages import compile_stage, joins_own_table,
 from flowlog.streams.topology.graph.nodes import (
     Node,
 )
-from flowlog.streams.topology.graph.topics import Channel, TopicPattern, carrier_of
+from flowlog.streams.topology.graph.topics import Exchange, TopicPattern, carrier_of
 from flowlog.streams.topology.graph.walks import (
     steps_in_task,
     with_side_stores,
@@ -66,7 +66,7 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
     roots = app.parts[number]
     readers = app.readers
     repartitions = app.written_behind(roots[0])
-    is_views_task = isinstance(roots[0].topic, Channel)
+    is_views_task = isinstance(roots[0].topic, Exchange)
     steps = app.steps_behind(roots)
     if is_views_task:
         steps = list(with_held_rows(steps))
@@ -110,13 +110,13 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
 
 
 def _behind_inbox(part: SubTopology) -> SubTopology:
-    """The views' task reads the gather topic, and what it has as its sources are channels."""
+    """The views' task reads the gather topic, and what it has as its sources are exchanges."""
     root, inbox = gather_source([source.node for source in part.sources])
     chain = Fuser(root.topic.name, {}, has_watermarks=True).fuse_source(root, is_repartition=True)
     return replace(
         part,
         sources=(Source(root, chain, is_repartition=True),),
-        channels=part.sources,
+        exchanges=part.sources,
         stages=(Stage(inbox, None), *part.stages),
     )
 
@@ -145,5 +145,5 @@ def _written(node: Node, repartitions: Repartitions) -> Repartition:
         node,
         is_awaited=is_awaited(node),
         holders=frozenset(holders(node, repartitions)),
-        channel=topic if isinstance(topic, Channel) else None,
+        exchange=topic if isinstance(topic, Exchange) else None,
     )

@@ -52,7 +52,7 @@ def targets_of(sub_topology: SubTopology, source: Source) -> dict[str, Node]:
     """A source's targets by name. For a repartition topic, it gives the step that writes the topic."""
     written = {node: topic.name for node, topic in sub_topology.destinations.items()}
     targets: dict[str, Node] = {}
-    entries = sub_topology.channels if source in sub_topology.sources else ()
+    entries = sub_topology.exchanges if source in sub_topology.sources else ()
     left = [origin for entry in entries or [source] if (origin := origin_of(entry)) is not None]
     while left:
         node = left.pop()

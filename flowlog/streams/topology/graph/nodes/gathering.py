@@ -9,7 +9,7 @@ from flowlog.streams.operators.gathering.held_rows import HELD_ROWS_LAYOUT, Held
 from flowlog.streams.operators.gathering.inbox import INBOX_LAYOUT, Inbox
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.state.layout import StoreLayout
-from flowlog.streams.topology.graph.topics import Channel
+from flowlog.streams.topology.graph.topics import Exchange
 
 from .base import SideStoreNode, StoreNode
 from .step_context import StepContext
@@ -17,12 +17,12 @@ from .step_context import StepContext
 
 @dataclass(eq=False, kw_only=True)
 class InboxNode(StoreNode):
-    """The step that unpacks the parcels of the gather topic.
+    """The step that unpacks the commit batches of the gather topic.
 
-    Its children are the steps that read the channels.
+    Its children are the steps that read the exchanges.
     """
 
-    channels: tuple[Channel, ...]
+    exchanges: tuple[Exchange, ...]
     key_serde: Serde[Any] | None = BYTES
     value_serde: Serde[Any] | None = BYTES
     state_key_serde: Serde[Any] = BYTES
@@ -36,7 +36,8 @@ class InboxNode(StoreNode):
 
     def build(self, context: StepContext) -> Inbox:
         ids = {
-            channel.name: context.topic_ids.get(channel.changelog, "") for channel in self.channels
+            exchange.name: context.topic_ids.get(exchange.changelog, "")
+            for exchange in self.exchanges
         }
         return Inbox(context.stores[self.name], ids)
 

@@ -1,11 +1,12 @@
-"""The format of a *parcel*: all rows that one commit of a task sends to the views' task.
+"""The format of a *commit batch*: all rows that one commit of a task sends to the views' task.
 
-A parcel has one or more *parts*, each of which is a record in the gather topic. Its key names the writing
-task, whose parcels never overlap. Its value has a *load* for each channel that it carries rows of:
+A commit batch has one or more *parts*, each of which is a record in the gather topic. Its key names the
+writing task, whose commit batches never overlap. Its value has a *load* for each exchange that it
+carries rows of:
 
-    msgpack: [is last part, [[channel, changelog, changelog id, [[key, value, time ms, headers], …]], …]]
+    msgpack: [is last part, [[exchange, changelog, changelog id, [[key, value, time ms, headers], …]], …]]
 
-A *channel* stands for the repartition topic that a step would write if its view were partitioned.
+An `Exchange` stands for the repartition topic that a step would write if its view were partitioned.
 
 From `TRANSACTIONS_FORMAT` on, a task that reads a `TransactionalSource` appends the fields that have defaults
 in `Load` and `Part`. They say which transaction each row belongs to, and how far the task has read.
@@ -48,14 +49,14 @@ class InputOffset(NamedTuple):
 
 
 class Load(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
-    """The encoded rows of one channel in one part.
+    """The encoded rows of one exchange in one part.
 
     changelog, changelog_id: of the store that they go to. They tell a view from an earlier one of its name.
     topic, partition: of the source that the rows come from.
     runs: they cover all rows. Either all of them have a position, or none has.
     """
 
-    channel: str
+    exchange: str
     changelog: str
     changelog_id: str
     rows: msgspec.Raw
@@ -65,21 +66,21 @@ class Load(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
 
 
 class Part(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
-    """The value of one record in the gather topic. Only the last part of a parcel has `offsets`."""
+    """The value of one record in the gather topic. Only the last part of a commit batch has `offsets`."""
 
     is_last: bool
     loads: list[Load]
     offsets: tuple[InputOffset, ...] = ()
 
 
-class ParcelRow(msgspec.Struct, array_like=True, gc=False):
-    """A row of a parcel. To the steps it is a message of its channel, at the offset of its part."""
+class CommitBatchRow(msgspec.Struct, array_like=True, gc=False):
+    """A row of a commit batch. To the steps it is a message of its exchange, at the offset of its part."""
 
     row_key: bytes | None
     row_value: bytes | None
     time_ms: int
     row_headers: list[tuple[str, Any]] | None
-    channel: str = ""
+    exchange: str = ""
     part_offset: int = 0
 
     def key(self) -> bytes | None:
@@ -95,7 +96,7 @@ class ParcelRow(msgspec.Struct, array_like=True, gc=False):
         return self.row_headers
 
     def topic(self) -> str:
-        return self.channel
+        return self.exchange
 
     def partition(self) -> int:
         return 0
@@ -108,7 +109,7 @@ pack: Final = msgspec.msgpack.Encoder().encode
 unpack_part: Final = msgspec.msgpack.Decoder(Part).decode
 unpack_load: Final = msgspec.msgpack.Decoder(Load).decode
 _unpack_raw_rows: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
-_unpack_rows: Final = msgspec.msgpack.Decoder(list[ParcelRow]).decode
+_unpack_rows: Final = msgspec.msgpack.Decoder(list[CommitBatchRow]).decode
 
 
 def pack_rows(rows: Iterable[tuple[Any, ...]]) -> msgspec.Raw:
@@ -116,12 +117,12 @@ def pack_rows(rows: Iterable[tuple[Any, ...]]) -> msgspec.Raw:
     return msgspec.Raw(pack([row[:ROW_STREAM_TIME] for row in rows]))
 
 
-def unpack_rows(load: Load, part_offset: int) -> list[ParcelRow]:
+def unpack_rows(load: Load, part_offset: int) -> list[CommitBatchRow]:
     """The rows of a load, as messages."""
     rows = _unpack_rows(load.rows)
-    channel = load.channel
+    exchange = load.exchange
     for row in rows:
-        row.channel = channel
+        row.exchange = exchange
         row.part_offset = part_offset
     return rows
 

@@ -1,4 +1,4 @@
-"""Sends the rows that a task has for the views' task, as one parcel for each commit; see `parcels`."""
+"""Sends the rows that a task has for the views' task, as one batch for each commit; see `commit_batches`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from flowlog.streams.log_positions import LogPosition
-from flowlog.streams.operators.gathering.parcels import (
+from flowlog.streams.operators.gathering.commit_batches import (
     PART_BYTES,
     InputOffset,
     Load,
@@ -21,7 +21,7 @@ from flowlog.streams.operators.gathering.parcels import (
     pack_rows,
 )
 from flowlog.streams.ports import OUT_TIMESTAMP, OutRow, Refused, Sender
-from flowlog.streams.topology.graph.topics import Channel
+from flowlog.streams.topology.graph.topics import Exchange
 
 
 class Origin(NamedTuple):
@@ -36,56 +36,56 @@ UNKNOWN_ORIGIN: Final = Origin(None, None)
 
 
 class _Piece(NamedTuple):
-    """Consecutive rows of a channel, and their encoding. `origins` has one for each row, or none."""
+    """Consecutive rows of an exchange, and their encoding. `origins` has one for each row, or none."""
 
-    channel: str
+    exchange: str
     rows: list[OutRow]
     encoded: msgspec.Raw
     origins: list[Origin]
 
     @classmethod
-    def of(cls, channel: str, rows: list[OutRow], origins: list[Origin]) -> _Piece:
-        return cls(channel, rows, pack_rows(rows), origins)
+    def of(cls, exchange: str, rows: list[OutRow], origins: list[Origin]) -> _Piece:
+        return cls(exchange, rows, pack_rows(rows), origins)
 
     @property
     def runs(self) -> tuple[Run, ...]:
         return tuple(Run(*origin, len(list(same))) for origin, same in groupby(self.origins))
 
 
-class ParcelWriter:
-    """The writer that packs the rows of one task's channels into records of the gather topic."""
+class CommitBatchWriter:
+    """The writer that packs the rows of one task's exchanges into records of the gather topic."""
 
     def __init__(
         self,
-        channels: Iterable[Channel],
+        exchanges: Iterable[Exchange],
         writer: str,
         topic_ids: Mapping[str, str],
         *,
         has_transactions: bool,
     ) -> None:
         """`writer`: a name that no other task has."""
-        self.channels = {channel.name: channel for channel in channels}
-        self.topic = next(iter(self.channels.values())).carrier.name
+        self.exchanges = {exchange.name: exchange for exchange in exchanges}
+        self.topic = next(iter(self.exchanges.values())).carrier.name
         self.has_transactions = has_transactions
-        """Without them, a crash could cut a parcel short. So each part is a parcel of its own then."""
+        """Without them, a crash could cut a commit batch short. So each part is a batch of its own then."""
         self._key = writer.encode()
         self._topic_ids = topic_ids
         self._part_bytes = PART_BYTES
         self.sources: dict[str, tuple[str, int]] = {}
-        """By channel, the topic and the partition of its rows, if those may have positions."""
+        """By exchange, the topic and the partition of its rows, if those may have positions."""
         self.offsets: tuple[InputOffset, ...] = ()
-        """For the next parcel, which is then sent even without rows."""
+        """For the next commit batch, which is then sent even without rows."""
         self._origins: dict[str, list[Origin]] = {}
 
-    def note_origin(self, channel: str, row_count: int, origin: Origin) -> None:
-        """Give this origin to those of a channel's first so many rows that have none yet."""
-        origins = self._origins.setdefault(channel, [])
+    def note_origin(self, exchange: str, row_count: int, origin: Origin) -> None:
+        """Give this origin to those of an exchange's first so many rows that have none yet."""
+        origins = self._origins.setdefault(exchange, [])
         origins += [origin] * (row_count - len(origins))
 
     def send(
         self, sender: Sender, rows: Mapping[str, list[OutRow]]
     ) -> Iterator[tuple[str, Refused]]:
-        """Send the rows of these channels as one parcel. Yields those that are too large for the topic."""
+        """Send the rows of these exchanges as one commit batch. Yields those that are too large for the topic."""
         left = deque(piece for item in rows.items() for piece in self._pieces_of(*item))
         is_ended = False
         while not is_ended:
@@ -97,22 +97,22 @@ class ParcelWriter:
             elif not pieces:
                 raise refusals[0][0]
             elif len(pieces) == len(pieces[0].rows) == 1:
-                yield pieces[0].channel, (refusals[0][0], pieces[0].rows[0])
+                yield pieces[0].exchange, (refusals[0][0], pieces[0].rows[0])
             else:  # The topic has a lower limit than usual.
                 self._part_bytes = sum(len(piece.encoded) for piece in pieces) // 2
                 left.extendleft(reversed(pieces))
         self.offsets = ()
 
-    def _pieces_of(self, channel: str, rows: list[OutRow]) -> Iterator[_Piece]:
-        """A channel's rows. Those with and without a position are in separate pieces."""
-        if channel not in self.sources:
-            yield _Piece.of(channel, rows, [])
+    def _pieces_of(self, exchange: str, rows: list[OutRow]) -> Iterator[_Piece]:
+        """An exchange's rows. Those with and without a position are in separate pieces."""
+        if exchange not in self.sources:
+            yield _Piece.of(exchange, rows, [])
             return
-        self.note_origin(channel, len(rows), UNKNOWN_ORIGIN)
+        self.note_origin(exchange, len(rows), UNKNOWN_ORIGIN)
         begin = 0
-        for _, same in groupby(self._origins.pop(channel), lambda origin: origin.position is None):
+        for _, same in groupby(self._origins.pop(exchange), lambda origin: origin.position is None):
             origins = list(same)
-            yield _Piece.of(channel, rows[begin : begin + len(origins)], origins)
+            yield _Piece.of(exchange, rows[begin : begin + len(origins)], origins)
             begin += len(origins)
 
     def _next_pieces(self, left: deque[_Piece]) -> list[_Piece]:
@@ -131,20 +131,22 @@ class ParcelWriter:
 
     def _split(self, piece: _Piece) -> list[_Piece]:
         """Pieces that fill about nine tenths of a part each, if the rows are of one size."""
-        channel, rows, encoded, origins = piece
+        exchange, rows, encoded, origins = piece
         count = max(1, len(rows) * self._part_bytes * 9 // (len(encoded) * 10))
         return [
-            _Piece.of(channel, rows[at : at + count], origins[at : at + count])
+            _Piece.of(exchange, rows[at : at + count], origins[at : at + count])
             for at in range(0, len(rows), count)
         ]
 
     def _record(self, pieces: list[_Piece], *, is_last: bool) -> OutRow:
         loads = []
         for piece in pieces:
-            changelog = self.channels[piece.channel].changelog
-            load = Load(piece.channel, changelog, self._topic_ids.get(changelog, ""), piece.encoded)
+            changelog = self.exchanges[piece.exchange].changelog
+            load = Load(
+                piece.exchange, changelog, self._topic_ids.get(changelog, ""), piece.encoded
+            )
             if piece.origins:
-                topic, partition = self.sources[piece.channel]
+                topic, partition = self.sources[piece.exchange]
                 load = replace(load, topic=topic, partition=partition, runs=piece.runs)
             loads.append(load)
         time_ms = max([1, *(piece.rows[-1][OUT_TIMESTAMP] for piece in pieces)])
