@@ -98,7 +98,7 @@ class TestDriver:
         begins = any(node.is_clock or node.first_key for _, node in self._worker.topology.stores())
         # A cron stores the time of its first start, and a total its row. A backfill has to find that
         # nothing came before.
-        if begins or any(task.shares.is_filling for task in self._worker.running().values()):
+        if begins or any(task.holds.is_filling for task in self._worker.running().values()):
             self._worker.run()
         return self
 

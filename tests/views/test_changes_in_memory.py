@@ -50,7 +50,7 @@ def run_until(simulation, is_reached):
 
 def is_deferring(simulation):
     task = views_task(simulation)
-    return task is not None and task.shares.defers_commit
+    return task is not None and task.holds.defers_commit
 
 
 def held_count(simulation):

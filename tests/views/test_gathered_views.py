@@ -370,7 +370,7 @@ def test_jobs_publish_only_true_totals_in_bounded_commits_when_a_change_meets_ma
     count, monkeypatch
 ):
     step = DueResultsJob.step  # The test's clock would never end its turn.
-    monkeypatch.setattr(DueResultsJob, "step", lambda job, share, _: step(job, share, lambda: True))
+    monkeypatch.setattr(DueResultsJob, "step", lambda job, hold, _: step(job, hold, lambda: True))
     monkeypatch.setattr(due_results, "DEFERRED_ROWS_MAX", 0)
     sizes, flush = [], Pipeline._add_flushed
 

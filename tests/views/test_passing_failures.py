@@ -73,10 +73,10 @@ def delay_reports(monkeypatch, begins=lambda job: True):
     """The job does nothing until it has been asked several times while that is true."""
     checks, check = [], failure_reports.ReportJob._check
 
-    def late(job, shares):
+    def late(job, holds):
         checks.append(bool(begins(job)))
         if sum(checks) > 8:
-            check(job, shares)
+            check(job, holds)
 
     monkeypatch.setattr(failure_reports.ReportJob, "_check", late)
     return checks
@@ -176,7 +176,7 @@ def test_a_rebuild_counts_only_the_failures_that_stay(tables, monkeypatch):
 def test_a_failure_that_waits_follows_a_repartitioning_and_an_erasure(monkeypatch):
     with made(on_error=fl.dlq())[0].test() as t:
         with monkeypatch.context() as patch:
-            patch.setattr(failure_reports.ReportShare, "position_fields", lambda _: {})
+            patch.setattr(failure_reports.ReportHold, "position_fields", lambda _: {})
             for name in "abcdef":
                 send(t, {name + key: total for key, total in STANDING.items()}, name)
             t.deploy(made(on_error=fl.dlq())[0], partitions=4)

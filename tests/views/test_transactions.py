@@ -12,7 +12,7 @@ import flowlog as fl
 from flowlog.streams.log_positions import parse_position, position_headers
 from flowlog.streams.operators.gathering.frontiers import Frontiers
 from flowlog.streams.runtime.steps.transaction_input import TransactionInput
-from flowlog.streams.runtime.tasks.transaction_shares import STALLED_S
+from flowlog.streams.runtime.tasks.transaction_holds import STALLED_S
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.negative_controls import shown_by
 from tests.streams.simulation import commands

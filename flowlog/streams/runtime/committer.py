@@ -97,7 +97,7 @@ class Committer:
 
         Args:
             released: the tasks that the worker is releasing; the commit records this.
-            may_defer: leave out the tasks that ask for it; see `Share.defers_commit`.
+            may_defer: leave out the tasks that ask for it; see `TaskHold.defers_commit`.
 
         Raises:
             CommitRefusedError: the work since the last commit has to be done again.
@@ -108,7 +108,7 @@ class Committer:
         end_s = self._steps.finish(leaving)
         tasks = []
         for task in running:
-            if may_defer and task.shares.defers_commit:
+            if may_defer and task.holds.defers_commit:
                 continue
             if task.is_dirty or task.id in released:
                 if not task.state.is_waiting or self._may_end_flush(task, released):
@@ -134,7 +134,7 @@ class Committer:
         return not any(task.calls.is_running or task.calls.has_news for task in leaving)
 
     def _may_end_flush(self, task: Task, released: Collection[TaskId]) -> bool:
-        return task.state.is_flushing and (task.id in released or not task.shares.holds_commit)
+        return task.state.is_flushing and (task.id in released or not task.holds.holds_commit)
 
     def _commit(self, tasks: Sequence[Task], released: Collection[TaskId], end_s: float) -> bool:
         context = self._context
@@ -253,7 +253,7 @@ class Committer:
         """
         if not task.state.is_flushing:
             task.progress.begin_commit(started_s)
-        releases = self._context.guard.releases_updates or task.shares.has_input_ended
+        releases = self._context.guard.releases_updates or task.holds.has_input_ended
         task.pipeline.set_releases_updates(releases)
         while True:
             with self._steps.calling(task):

@@ -168,7 +168,7 @@ class StepRunner:
         A task that has async calls or defers its commit may be left out of the next one, so it must
         have no rows in it.
         """
-        if task.shares.defers_commit:
+        if task.holds.defers_commit:
             return
         if not self._output.transactional_id or (
             not task.calls.stages

@@ -166,7 +166,7 @@ class TaskLoop:
 
     def _tasks_to_run(self) -> list[Task]:
         tasks = self._free_tasks() if self.pacing.take_turn() else []
-        return [task for task in tasks if not task.shares.holds_input]
+        return [task for task in tasks if not task.holds.holds_input]
 
     def _free_tasks(self) -> list[Task]:
         """The running tasks, except those that must wait for others.

@@ -43,12 +43,12 @@ class Timekeeper:
             if task.state.is_waiting:
                 continue
             task.progress.follow()
-            if task.shares.holds_time:
+            if task.holds.holds_time:
                 continue
             task.progress.note_silence()
             if task.pipeline.step_times.is_on and not guard.drain_request:
                 task.follow_step_times(is_live=guard.role.is_live)
-            if task.key_times is not None and not task.shares.holds_input:
+            if task.key_times is not None and not task.holds.holds_input:
                 task.key_times.follow()
 
     def check(self, now_s: float) -> None:
@@ -59,12 +59,12 @@ class Timekeeper:
         guard = self._context.guard
         self._stuck_clocks.check(self._tasks.running.values(), now_s)
         for task in self._tasks.running.values():
-            if task.state.is_waiting or task.shares.holds_time:
+            if task.state.is_waiting or task.holds.holds_time:
                 continue
             self._check(task, now_s)
-            if not task.shares.holds_handover:
+            if not task.holds.holds_handover:
                 task.progress.stop(guard.drain_request)
-            if guard.drain_request and not (task.state.is_waiting or task.shares.holds_handover):
+            if guard.drain_request and not (task.state.is_waiting or task.holds.holds_handover):
                 with self._steps.calling(task):
                     # Only a flush shows whether the keys of its last records must still move.
                     owes_windows = task.key_times is not None and not task.has_committed_all

@@ -73,7 +73,7 @@ class Workload:
         """Whether a task has work to commit, or timers and expired rows to see to."""
         for task in self._tasks:
             is_due = task.wall_timers.may_be_due or task.pipeline.is_expiring
-            if task.is_dirty or (is_due and not task.shares.holds_input):
+            if task.is_dirty or (is_due and not task.holds.holds_input):
                 return True
         return False
 
@@ -99,7 +99,7 @@ class Workload:
     def has_new_job(self) -> bool:
         """Whether a task holds its input, or has failed rows, for a job that has yet to begin."""
         return not self.has_unfinished_job and any(
-            task.shares.holds_input or task.committed_position.unreported for task in self._tasks
+            task.holds.holds_input or task.committed_position.unreported for task in self._tasks
         )
 
     # Async calls

@@ -137,7 +137,7 @@ class Scenario(ExitStack):
 
         def dies_at(point):
             tasks = (x for one in simulation.sessions() for x in one.tasks.running.values())
-            fields = (x.shares.position_fields() for x in tasks if x.shares.has_input_ended)
+            fields = (x.holds.position_fields() for x in tasks if x.holds.has_input_ended)
             progress = repr([(one.get("ends"), one.get("due")) for one in fields])
             if point != "committed" or progress == "[]" or progress in seen:
                 return False

@@ -72,7 +72,7 @@ class World:
             self.step()
             tasks = self.tasks()
             count = PARTITIONS * len(self.app.topology().sub_topologies)
-            is_busy = (t.shares.is_filling or t.is_dirty or not t.inputs.is_idle for t in tasks)
+            is_busy = (t.holds.is_filling or t.is_dirty or not t.inputs.is_idle for t in tasks)
             if len(tasks) == count and not any(is_busy) and not self._has_unread():
                 return
         raise AssertionError("the app does not come to rest")

@@ -50,7 +50,7 @@ def disturb_walks(simulation):
     def dies_at(point):
         tasks = (task for one in simulation.sessions() for task in one.tasks.running.values())
         is_walking = any(
-            walk.cursor.count for task in tasks for walk in task.shares.of(RowWalks).pending
+            walk.cursor.count for task in tasks for walk in task.holds.of(RowWalks).pending
         )
         if dies := is_walking and len(deaths) < 3 and simulation.random.random() < 0.1:
             deaths.append(point)

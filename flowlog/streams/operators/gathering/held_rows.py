@@ -10,7 +10,7 @@ see that. Suppose that a new rate meets three orders of 10, and each commit gets
     3         33                      33      30       the steps before it have *settled*
     4         33                              33
 
-While a change fits in memory, the task makes only the first and the last of these commits (`DueShare`).
+While a change fits in memory, the task makes only the first and the last of these commits (`DueHold`).
 The last one then publishes what the operator flushes, together with the few rows that are held.
 
 The second store has these rows:

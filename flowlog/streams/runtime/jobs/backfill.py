@@ -50,40 +50,38 @@ class BackfillJob(Job[Backfills]):
     def join(self, task: Task, last: TaskPosition) -> Backfills:
         return Backfills(task, self._tools.task_context, last)
 
-    def poll(self, shares: Sequence[Backfills]) -> Sequence[Backfills]:
-        pending = [share for share in shares if share.pending]
-        if self._reader is not None and not any(share.holds_input for share in pending):
+    def poll(self, holds: Sequence[Backfills]) -> Sequence[Backfills]:
+        pending = [hold for hold in holds if hold.pending]
+        if self._reader is not None and not any(hold.holds_input for hold in pending):
             self.close()
         if pending:
             with self._asking_cluster():
-                self._find_ends([share for share in pending if not share.holds_input])
-        return [share for share in pending if share.pending]
+                self._find_ends([hold for hold in pending if not hold.holds_input])
+        return [hold for hold in pending if hold.pending]
 
-    def need(self, share: Backfills) -> Need | None:
-        if share.holds_input:
+    def need(self, hold: Backfills) -> Need | None:
+        if hold.holds_input:
             return Need.TURN
-        backfill = share.pending[0]
+        backfill = hold.pending[0]
         has_all = (
-            END_UNKNOWN
-            < backfill.end_offset
-            <= share.task.progress.processed_offset(backfill.topic)
+            END_UNKNOWN < backfill.end_offset <= hold.task.progress.processed_offset(backfill.topic)
         )
         return Need.NOTHING if has_all else None
 
-    def run(self, shares: Sequence[Backfills], is_over: IsOver) -> bool:
+    def run(self, holds: Sequence[Backfills], is_over: IsOver) -> bool:
         """One poll of the reader serves all tasks that read earlier records."""
-        followers = [share for share in shares if not share.holds_input]
-        for share in followers:
-            self.step(share, is_over)
-        wanted = {share.part: share for share in shares if share not in followers}
+        followers = [hold for hold in holds if not hold.holds_input]
+        for hold in followers:
+            self.step(hold, is_over)
+        wanted = {hold.part: hold for hold in holds if hold not in followers}
         with self._asking_cluster():
             self._read(wanted)
             return True
         return bool(followers)
 
-    def step(self, share: Backfills, is_over: IsOver) -> bool:
+    def step(self, hold: Backfills, is_over: IsOver) -> bool:
         """End a backfill behind a repartition topic: the task has had all that its writers sent."""
-        share.set_range(share.pending[0].end_offset, share.pending[0].end_offset)
+        hold.set_range(hold.pending[0].end_offset, hold.pending[0].end_offset)
         return True
 
     def close(self) -> None:
@@ -99,8 +97,8 @@ class BackfillJob(Job[Backfills]):
             if self._reader is None or not self._reading:
                 return
             polled = self._reader.poll(POLL_S, limit=BATCH_RECORDS)
-            for part, share in list(self._reading.items()):
-                self._give(share, part, polled.batches.get(part, ()), polled.ends.get(part, 0))
+            for part, hold in list(self._reading.items()):
+                self._give(hold, part, polled.batches.get(part, ()), polled.ends.get(part, 0))
         except BaseException:
             self._reading = {}  # Some polled messages are not processed: read them again.
             raise
@@ -112,30 +110,30 @@ class BackfillJob(Job[Backfills]):
         self._reader.assign(offsets)
         self._reading = {part: wanted[part] for part in offsets}
 
-    def _fit_ranges(self, shares: Mapping[TopicPart, Backfills]) -> dict[TopicPart, int]:
+    def _fit_ranges(self, holds: Mapping[TopicPart, Backfills]) -> dict[TopicPart, int]:
         """Limit the backfills to what their partitions hold; return where the unfinished ones go on."""
-        ranges = self._session_context.admin.offset_ranges([Partition(*part) for part in shares])
+        ranges = self._session_context.admin.offset_ranges([Partition(*part) for part in holds])
         offsets = {}
-        for part, share in shares.items():
-            backfill = share.pending[0]
+        for part, hold in holds.items():
+            backfill = hold.pending[0]
             held = ranges[Partition(*part)]
             end = (
                 held.end
                 if backfill.end_offset == END_UNKNOWN
                 else min(held.end, backfill.end_offset)
             )
-            self._note_deleted(share, min(held.start, end))
+            self._note_deleted(hold, min(held.start, end))
             if (offset := max(backfill.offset, held.start)) < end:
                 offsets[part] = offset
                 if not backfill.offset:
-                    self._note_start(share, Partition(*part))
-            share.set_range(offset, end)
+                    self._note_start(hold, Partition(*part))
+            hold.set_range(offset, end)
         return offsets
 
-    def _note_deleted(self, share: Backfills, start_offset: int) -> None:
-        backfill = share.pending[0]
+    def _note_deleted(self, hold: Backfills, start_offset: int) -> None:
+        backfill = hold.pending[0]
         if backfill.offset < start_offset:
-            place = Partition(*share.part)
+            place = Partition(*hold.part)
             names = ", ".join(backfill.targets)
             topology = self._session_context.topics.topology
             if place.topic in topology.stream_topics() - topology.accepted_missing:
@@ -146,11 +144,11 @@ class BackfillJob(Job[Backfills]):
                     "remove the new table or sink",
                 )
             log.warning(_DELETED, topology.app, backfill.offset, start_offset - 1, place, names)
-            share.note_deleted(start_offset)
+            hold.note_deleted(start_offset)
 
-    def _note_start(self, share: Backfills, part: Partition) -> None:
+    def _note_start(self, hold: Backfills, part: Partition) -> None:
         app = self._session_context.app
-        names = ", ".join(share.pending[0].targets)
+        names = ", ".join(hold.pending[0].targets)
         log.info("%s: backfills %s from %s", app, names, part)
         if "compact" in self._session_context.admin.topic_settings(part.topic).get(
             "cleanup.policy", ""
@@ -158,36 +156,36 @@ class BackfillJob(Job[Backfills]):
             log.warning(_COMPACTED, app, part, names)
 
     def _give(
-        self, share: Backfills, part: TopicPart, messages: Sequence[Any], seen_end: int
+        self, hold: Backfills, part: TopicPart, messages: Sequence[Any], seen_end: int
     ) -> None:
-        task = share.task
-        backfill = share.pending[0]
+        task = hold.task
+        backfill = hold.pending[0]
         place = Partition(*part)
         if not messages and seen_end <= backfill.offset:
             return
         if (messages[0].offset() if messages else seen_end) > backfill.offset + 1:  # 1: a marker
             start_offset = self._session_context.admin.offset_ranges([place])[place].start
-            self._note_deleted(share, min(start_offset, backfill.end_offset))
+            self._note_deleted(hold, min(start_offset, backfill.end_offset))
         offset = max(seen_end, messages[-1].offset() + 1 if messages else 0)
         count = bisect_left(messages, backfill.end_offset, key=lambda message: message.offset())
         with self._steps.calling(task):
-            share.process(messages[:count])
-        share.set_range(offset, backfill.end_offset)
+            hold.process(messages[:count])
+        hold.set_range(offset, backfill.end_offset)
         if offset >= backfill.end_offset and self._reader is not None:
             log.info("%s: has backfilled %s from %s", task.app, ", ".join(backfill.targets), place)
             self._reader.unassign(part)
             del self._reading[part]
         self._steps.maybe_send(task)
 
-    def _find_ends(self, shares: Collection[Backfills]) -> None:
+    def _find_ends(self, holds: Collection[Backfills]) -> None:
         """Find where the backfills behind repartition topics end.
 
         Once its writers have committed their backfills, a repartition topic has all their records.
         """
         written = {
-            Partition(backfill.topic, share.task.partition): share
-            for share in shares
-            if (backfill := share.pending[0]).end_offset == END_UNKNOWN
+            Partition(backfill.topic, hold.task.partition): hold
+            for hold in holds
+            if (backfill := hold.pending[0]).end_offset == END_UNKNOWN
             if self._barriers.has_passed(
                 ("backfill", backfill.topic), partial(self._is_written, backfill.topic)
             )

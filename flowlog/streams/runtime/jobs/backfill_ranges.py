@@ -4,9 +4,6 @@ A task whose last commit lacks a *target* (a new table or sink; see `topology.up
 leaves its input waiting, and takes the records below its offset once more. The group's offset stays
 where it is; the commits say how far the backfill has come. A task downstream of a repartition topic
 runs as usual, and only keeps its table from queries. `BackfillJob` does the reading.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
-share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations
@@ -23,7 +20,7 @@ from flowlog.streams.operators.event_sourcing import command_records
 from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider
 from flowlog.streams.refusals import cannot_backfill, sink_was_removed
 from flowlog.streams.runtime.steps.task_context import TaskContext
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.stored.dead_letters import Letter
@@ -42,7 +39,7 @@ from flowlog.streams.topology.upkeep.backfill import (
 from flowlog.streams.topology.upkeep.replay import routes
 
 
-class Backfills(Share):
+class Backfills(TaskHold):
     """The backfill job's state in one task: the earlier records that its targets lack.
 
     It holds the input while it reads earlier records, and holds the queries as of the last commit.
@@ -92,7 +89,7 @@ class Backfills(Share):
             names = {name for backfill in self.pending for name in backfill.targets}
             stores = self.task.sub_topology.stores
             self.incomplete = frozenset(node.name for node in stores if _follows(node, names))
-            self.task.shares.refresh()
+            self.task.holds.refresh()
 
     def set_range(self, offset: int, end_offset: int) -> None:
         """Move the running backfill. It ends when nothing is left."""
@@ -136,7 +133,7 @@ class Backfills(Share):
         finally:
             pipeline.stream_time_ms = time_ms
         self._retimed = _stores_in(pipeline.step_times.save())
-        task.shares.refresh()
+        task.holds.refresh()
         pipeline.process_stages()
 
     def note_deleted(self, start_offset: int) -> None:
@@ -182,7 +179,7 @@ class Backfills(Share):
             if backfill.partition >= 0 or not self._sources[backfill.topic].is_repartition
         ]
         self.holds_input = bool(read)
-        self.task.shares.refresh()
+        self.task.holds.refresh()
         self.task.progress.watermarks.backfilled = {
             name for backfill in read for name in backfill.targets
         }

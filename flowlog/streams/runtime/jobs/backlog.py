@@ -13,8 +13,7 @@ rest.
 It needs a worker that runs all tasks, as under `flowlog dev` and `flowlog run`.
 
 A *recompute* deletes an app's state after its code or files have changed, and processes the input
-again. A *job* is long work that a worker does beside its input, and its *share* is its state in one
-task.
+again.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from functools import partial
 from typing import Any
 
 from flowlog.client.offsets import Partition
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import HeldTime, TaskPosition
 from flowlog.streams.topology.analysis.upstream import Upstream
@@ -56,7 +55,7 @@ class _Steps:
         self.topics = upstream.topics_between(upstream.of(self.held) | self.kept)
 
 
-class BacklogShare(Share):
+class BacklogHold(TaskHold):
     """The state of `BacklogJob` in one task. This base class stops no step's time.
 
     `ranks`: of the task's steps that have yet to go on.
@@ -71,7 +70,7 @@ class BacklogShare(Share):
         """Let the steps of its lowest rank go on."""
 
 
-class _OwnShare(BacklogShare):
+class _OwnHold(BacklogHold):
     """The job's state in a task whose worker has a backlog. It holds the steps' time, rank by rank."""
 
     def __init__(self, task: Task, last: TaskPosition, backlog: Backlog, steps: _Steps) -> None:
@@ -117,14 +116,14 @@ class _OwnShare(BacklogShare):
         self._time = HeldTime(self._time.time_ms, rank + 1)
         self.holds_handover = bool(self.ranks)
         task.progress.needs_commit = True
-        task.shares.refresh()
+        task.holds.refresh()
         if is_kept:
             task.progress.advance_to(self._earlier_ms)
             task.pipeline.follow_step_times(0, is_silent=True)
         task.pipeline.process_stages()
 
 
-class BacklogJob(Job[BacklogShare]):
+class BacklogJob(Job[BacklogHold]):
     """The job that lets event time go on, step by step, during a backlog.
 
     It does so as the files that the worker started with are processed.
@@ -142,58 +141,58 @@ class BacklogJob(Job[BacklogShare]):
             _Steps(tools.session_context.topics.topology, tools.backlog) if tools.backlog else None
         )
 
-    def join(self, task: Task, last: TaskPosition) -> BacklogShare:
+    def join(self, task: Task, last: TaskPosition) -> BacklogHold:
         if self._backlog is None or self._own is None:
-            return BacklogShare(task)
-        return _OwnShare(task, last, self._backlog, self._own)
+            return BacklogHold(task)
+        return _OwnHold(task, last, self._backlog, self._own)
 
-    def poll(self, shares: Sequence[BacklogShare]) -> Sequence[BacklogShare]:
+    def poll(self, holds: Sequence[BacklogHold]) -> Sequence[BacklogHold]:
         backlog = self._backlog
         if backlog is None or backlog.is_processed or backlog.kept is not self._kept:
             return ()
-        for share in shares:
-            share.is_due = False
+        for hold in holds:
+            hold.is_due = False
         with self._asking_cluster():
-            if self._is_at_rest(shares):
-                self._plan(shares, backlog)
-        return [share for share in shares if share.ranks]
+            if self._is_at_rest(holds):
+                self._plan(holds, backlog)
+        return [hold for hold in holds if hold.ranks]
 
-    def need(self, share: BacklogShare) -> Need | None:
-        return Need.COMMIT if share.is_due else None
+    def need(self, hold: BacklogHold) -> Need | None:
+        return Need.COMMIT if hold.is_due else None
 
-    def step(self, share: BacklogShare, is_over: IsOver) -> bool:
-        with self._steps.calling(share.task):
-            share.release()
-        self._steps.maybe_send(share.task)
+    def step(self, hold: BacklogHold, is_over: IsOver) -> bool:
+        with self._steps.calling(hold.task):
+            hold.release()
+        self._steps.maybe_send(hold.task)
         return True
 
-    def _plan(self, shares: Sequence[BacklogShare], backlog: Backlog) -> None:
-        if ranks := [rank for share in shares for rank in share.ranks.values()]:
-            for share in shares:
-                share.is_due = min(ranks) in share.ranks.values()
+    def _plan(self, holds: Sequence[BacklogHold], backlog: Backlog) -> None:
+        if ranks := [rank for hold in holds for rank in hold.ranks.values()]:
+            for hold in holds:
+                hold.is_due = min(ranks) in hold.ranks.values()
         elif backlog.kept is not None:
             backlog.on_recomputed()
             backlog.kept = None
         else:
             backlog.is_processed = True
 
-    def _is_at_rest(self, shares: Sequence[BacklogShare]) -> bool:
+    def _is_at_rest(self, holds: Sequence[BacklogHold]) -> bool:
         """Whether all that leads to its steps is processed and committed. Other input may go on."""
         topics = self._session_context.topics
         own = self._own
         assert own is not None, "it has a backlog"
-        if len(shares) < sum(
+        if len(holds) < sum(
             sub_topology.task_count(topics.counts)
             for sub_topology in topics.topology.sub_topologies
         ):
             return False
         readers: dict[Partition, Task] = {}
-        for share in shares:
-            if parts := [Partition(*part) for part in share.task.parts if part[0] in own.topics]:
-                readers |= dict.fromkeys(parts, share.task)
-                others = (other for other in share.task.shares.all if other is not share)
+        for hold in holds:
+            if parts := [Partition(*part) for part in hold.task.parts if part[0] in own.topics]:
+                readers |= dict.fromkeys(parts, hold.task)
+                others = (other for other in hold.task.holds.all if other is not hold)
                 is_held = any(own.kept.intersection(other.held_times()) for other in others)
-                if is_held or not share.task.has_committed_all:
+                if is_held or not hold.task.has_committed_all:
                     return False
         ends = self._session_context.quick_admin.end_offsets(list(readers)) if readers else {}
         for part, end in ends.items():

@@ -7,9 +7,7 @@ At a rebuild's switch, both versions must show the same moment, or later steps w
 So each task of the live version stops its clock and commits that time, and then all go to the latest of these.
 
 A *rebuild* computes the state of an app's next version beside the *live* one, which it then replaces.
-That moment is the *switch*. A *job* is long work that a worker does beside its input, and its *share*
-is its state in one task. A share may *hold* (pause) the task's input, time or queries, or its handover
-to a new version of the app.
+That moment is the *switch*.
 """
 
 from __future__ import annotations
@@ -20,14 +18,14 @@ from typing import Any
 from flowlog.streams.operators.changing_rows.clock_rows import ClockRows
 from flowlog.streams.runtime.steps.lifecycle import RUNNING
 from flowlog.streams.runtime.steps.stages import OperatorStage
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
 
 from .job import IsOver, Job, Need
 
 
-class ClockShare(Share):
+class ClockHold(TaskHold):
     """The job's state in one task: the steps whose rows depend on the wall clock.
 
     It holds back only a handover.
@@ -50,7 +48,7 @@ class ClockShare(Share):
 
     def next_due(self) -> ClockRows | None:
         """An operator with due rows. None if there is none, or another job holds the task's input."""
-        operators = () if self.task.shares.holds_input else self.operators
+        operators = () if self.task.holds.holds_input else self.operators
         return next((operator for operator in operators if operator.is_due), None)
 
     def set_clock(self, stopped_ms: int | None, *, is_draining: bool) -> None:
@@ -61,10 +59,10 @@ class ClockShare(Share):
         for operator in self.operators:
             operator.stopped_ms = stopped_ms or (operator.now_ms() if is_draining else None)
             operator.maybe_report_loss()
-        holds = is_draining and any(operator.is_due for operator in self.operators)
-        if holds != self.holds_handover:
-            self.holds_handover = holds
-            self.task.shares.refresh()
+        is_held = is_draining and any(operator.is_due for operator in self.operators)
+        if is_held != self.holds_handover:
+            self.holds_handover = is_held
+            self.task.holds.refresh()
 
     def position_fields(self) -> Mapping[str, Any]:
         return {
@@ -75,43 +73,41 @@ class ClockShare(Share):
         self.owes_commit = False
 
 
-class ClockJob(Job[ClockShare]):
+class ClockJob(Job[ClockHold]):
     """The job that updates the rows that the wall clock has made due."""
 
     name = "rows that go by the clock"
 
-    def join(self, task: Task, last: TaskPosition) -> ClockShare:
-        return ClockShare(task)
+    def join(self, task: Task, last: TaskPosition) -> ClockHold:
+        return ClockHold(task)
 
-    def poll(self, shares: Sequence[ClockShare]) -> Sequence[ClockShare]:
+    def poll(self, holds: Sequence[ClockHold]) -> Sequence[ClockHold]:
         end = self._tools.input_end
-        own = [share for share in shares if share.stages]
+        own = [hold for hold in holds if hold.stages]
         if end.stops_clock and end.clock_ms is None:
             end.clock_ms = self._tools.task_context.wall_clock()
         role = self._session_context.guard.role
-        for share in own:
-            if share.task.pipeline.views is not None and not share.task.shares.holds_input:
-                share.task.pipeline.views.maybe_read_clock()
-            share.set_clock(role.clock_ms or end.clock_ms, is_draining=bool(role.drain_request))
-        due = [share for share in own if share.next_due()]
+        for hold in own:
+            if hold.task.pipeline.views is not None and not hold.task.holds.holds_input:
+                hold.task.pipeline.views.maybe_read_clock()
+            hold.set_clock(role.clock_ms or end.clock_ms, is_draining=bool(role.drain_request))
+        due = [hold for hold in own if hold.next_due()]
         if end.clock_ms is not None:
             is_owed = any(
-                share.owes_commit
-                or share.task.shares.holds_input
-                or share.task.shares.awaits_commit
-                for share in own
+                hold.owes_commit or hold.task.holds.holds_input or hold.task.holds.awaits_commit
+                for hold in own
             )
             end.is_clock_reached = not (due or is_owed)
         return due
 
-    def need(self, share: ClockShare) -> Need:
+    def need(self, hold: ClockHold) -> Need:
         return Need.TURN
 
-    def step(self, share: ClockShare, is_over: IsOver) -> bool:
-        task = share.task
+    def step(self, hold: ClockHold, is_over: IsOver) -> bool:
+        task = hold.task
         has_worked = False
-        while task.state is RUNNING and (operator := share.next_due()):
-            has_worked = share.owes_commit = task.progress.needs_commit = True
+        while task.state is RUNNING and (operator := hold.next_due()):
+            has_worked = hold.owes_commit = task.progress.needs_commit = True
             with self._steps.calling(task):
                 operator.tick()
             if is_over():

@@ -9,9 +9,6 @@ same as if all had come at once. Each commit says how far the step is.
 Gathered views publish nothing in the middle of a change, so a commit there only moves their rows to a store
 of held rows. Their task therefore defers its commits while the change fits in memory; see
 docs/decisions/0275-native-rows.md.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
-share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations
@@ -23,7 +20,7 @@ from typing import Any, Final
 from flowlog.streams.runtime.step_runner import EARLY_ROWS
 from flowlog.streams.runtime.steps.lifecycle import RUNNING
 from flowlog.streams.runtime.steps.stages import OperatorStage
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import DueResults, TaskPosition
 from flowlog.streams.topology.graph.nodes import Node
@@ -37,7 +34,7 @@ DEFERRED_MAX_S: Final = 60.0
 """A crash loses the work of this time, and the other views wait as long for their answers."""
 
 
-class DueShare(Share):
+class DueHold(TaskHold):
     """The job's state in one task: the steps with results left to emit. It holds all but the queries."""
 
     def __init__(self, task: Task, last: Sequence[DueResults]) -> None:
@@ -91,7 +88,7 @@ class DueShare(Share):
 
     def _fits_in_memory(self) -> bool:
         task = self.task
-        if task.shares.is_filling or task.outputs.row_count() >= EARLY_ROWS:
+        if task.holds.is_filling or task.outputs.row_count() >= EARLY_ROWS:
             return False
         return task.pipeline.dirty_count() < DEFERRED_ROWS_MAX and task.pipeline.pin_changes()
 
@@ -102,7 +99,7 @@ class DueShare(Share):
     def _defer(self, defers: bool) -> None:
         if defers != self.defers_commit:
             self.defers_commit = defers
-            self.task.shares.refresh()
+            self.task.holds.refresh()
 
     def position_fields(self) -> Mapping[str, Any]:
         if not self.stages:
@@ -118,7 +115,7 @@ class DueShare(Share):
         self.stages = [stage for stage in stages if stage.operator.due is not None]
         self.holds_input = self.holds_time = self.holds_handover = bool(self.stages)
         self.task.progress.watermarks.owes_results = bool(self.stages)
-        self.task.shares.refresh()
+        self.task.holds.refresh()
 
     def _trailing(self) -> list[OperatorStage]:
         if not self.stages:
@@ -129,7 +126,7 @@ class DueShare(Share):
         ]
 
 
-class DueResultsJob(Job[DueShare]):
+class DueResultsJob(Job[DueHold]):
     """The job that lets steps emit their due results in chunks.
 
     It also asks for commits while a step has expired rows left, of which each commit deletes some.
@@ -137,24 +134,24 @@ class DueResultsJob(Job[DueShare]):
 
     name = "work that fell due together"
 
-    def join(self, task: Task, last: TaskPosition) -> DueShare:
-        return DueShare(task, last.due)
+    def join(self, task: Task, last: TaskPosition) -> DueHold:
+        return DueHold(task, last.due)
 
-    def poll(self, shares: Sequence[DueShare]) -> Sequence[DueShare]:
-        return [share for share in shares if share.stages or share.task.pipeline.is_expiring]
+    def poll(self, holds: Sequence[DueHold]) -> Sequence[DueHold]:
+        return [hold for hold in holds if hold.stages or hold.task.pipeline.is_expiring]
 
-    def need(self, share: DueShare) -> Need:
-        return Need.TURN if share.stages else Need.NOTHING
+    def need(self, hold: DueHold) -> Need:
+        return Need.TURN if hold.stages else Need.NOTHING
 
-    def step(self, share: DueShare, is_over: IsOver) -> bool:
-        task = share.task
-        has_results = bool(share.stages)
+    def step(self, hold: DueHold, is_over: IsOver) -> bool:
+        task = hold.task
+        has_results = bool(hold.stages)
         task.progress.needs_commit = True
-        while share.stages and task.state is RUNNING:
+        while hold.stages and task.state is RUNNING:
             with self._steps.calling(task):
-                share.stages[-1].emit_due(CHUNK_ROWS)
+                hold.stages[-1].emit_due(CHUNK_ROWS)
                 task.pipeline.process_stages()
-            share.maybe_defer_commit(self._session_context.clock.monotonic_s())
+            hold.maybe_defer_commit(self._session_context.clock.monotonic_s())
             self._steps.maybe_send(task)
             if is_over():
                 break

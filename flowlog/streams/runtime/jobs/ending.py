@@ -6,8 +6,6 @@ Stream time does not move, so no `ttl` or retention ends early, and no result is
 move either.
 
 It needs a worker that runs all tasks, and nobody may write input any more.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from typing import Any
 from flowlog.client.offsets import Partition
 from flowlog.streams.records import TIMESTAMP_MAX_MS
 from flowlog.streams.runtime.steps.stages import OperatorStage
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import StepEnd, TaskPosition
 from flowlog.streams.topology.describe import side_topics
@@ -28,7 +26,7 @@ from flowlog.streams.topology.topology import Topology
 from .job import IsOver, Job, JobTools, Need
 
 
-class EndShare(Share):
+class EndHold(TaskHold):
     """The job's state in one task: the times at which its steps were closed. It never pauses the task."""
 
     def __init__(self, task: Task, last: TaskPosition) -> None:
@@ -53,7 +51,7 @@ class EndShare(Share):
         self.has_input_ended = self.task.progress.needs_commit = True
         self.task.times.input.limit_ms = TIMESTAMP_MAX_MS
         self.task.progress.end_input()
-        self.task.shares.refresh()
+        self.task.holds.refresh()
 
     def closing_of(self, stage: OperatorStage) -> tuple[OperatorStage, int] | None:
         """The next value of `next` for this step; None if it has closed."""
@@ -67,10 +65,10 @@ class EndShare(Share):
         before = self.ends.get(stage.node.name, StepEnd(-1, 0))
         self.ends[stage.node.name] = StepEnd(max(time_ms, before.time_ms), before.count + 1)
         self.task.progress.needs_commit = True
-        self.task.shares.refresh()
+        self.task.holds.refresh()
 
 
-class EndJob(Job[EndShare]):
+class EndJob(Job[EndHold]):
     """The job that closes the app's steps one after the other, once all input is processed."""
 
     name = "the end of the input"
@@ -80,34 +78,34 @@ class EndJob(Job[EndShare]):
         self._end = tools.input_end
         self._order: list[Node] = []
 
-    def join(self, task: Task, last: TaskPosition) -> EndShare:
-        return EndShare(task, last)
+    def join(self, task: Task, last: TaskPosition) -> EndHold:
+        return EndHold(task, last)
 
-    def poll(self, shares: Sequence[EndShare]) -> Sequence[EndShare]:
+    def poll(self, holds: Sequence[EndHold]) -> Sequence[EndHold]:
         if not self._end.is_requested or self._end.is_reached:
             return ()
-        for share in shares:
-            share.next = None
+        for hold in holds:
+            hold.next = None
         with self._asking_cluster():
-            if self._is_at_rest(shares):
-                self._end.is_reached = not self._plan(shares)
-        return () if self._end.is_reached else shares
+            if self._is_at_rest(holds):
+                self._end.is_reached = not self._plan(holds)
+        return () if self._end.is_reached else holds
 
-    def need(self, share: EndShare) -> Need | None:
-        return Need.COMMIT if share.next else None
+    def need(self, hold: EndHold) -> Need | None:
+        return Need.COMMIT if hold.next else None
 
-    def step(self, share: EndShare, is_over: IsOver) -> bool:
-        assert share.next is not None, "`need` has asked for this step"
-        share.close(*share.next)
-        with self._steps.calling(share.task):
-            share.task.pipeline.process_stages()
-        self._steps.maybe_send(share.task)
+    def step(self, hold: EndHold, is_over: IsOver) -> bool:
+        assert hold.next is not None, "`need` has asked for this step"
+        hold.close(*hold.next)
+        with self._steps.calling(hold.task):
+            hold.task.pipeline.process_stages()
+        self._steps.maybe_send(hold.task)
         return True
 
-    def _is_at_rest(self, shares: Sequence[EndShare]) -> bool:
+    def _is_at_rest(self, holds: Sequence[EndHold]) -> bool:
         """Whether all tasks run here, have processed all their input, and have committed it."""
         topics = self._session_context.topics
-        tasks = [share.task for share in shares]
+        tasks = [hold.task for hold in holds]
         parts = topics.topology.sub_topologies
         if len(tasks) < sum(sub_topology.task_count(topics.counts) for sub_topology in parts):
             return False
@@ -119,31 +117,29 @@ class EndJob(Job[EndShare]):
             for part, end in self._session_context.quick_admin.end_offsets(list(readers)).items()
         )
 
-    def _plan(self, shares: Sequence[EndShare]) -> bool:
+    def _plan(self, holds: Sequence[EndHold]) -> bool:
         """Choose the next step; False if all have closed."""
         if not self._end.closes_steps:
-            for share in shares:
-                share.task.progress.end_input()
+            for hold in holds:
+                hold.task.progress.end_input()
             return False
-        if new := [share for share in shares if not share.has_input_ended]:
-            for share in new:
-                share.begin()
+        if new := [hold for hold in holds if not hold.has_input_ended]:
+            for hold in new:
+                hold.begin()
             return True
-        stages = [
-            (share, stage) for share in shares for stage in share.task.pipeline.operator_stages
-        ]
+        stages = [(hold, stage) for hold in holds for stage in hold.task.pipeline.operator_stages]
         self._order = self._order or _in_order_of_flow(self._session_context.topics.topology)
         for node in self._order:
-            for share, stage in stages:
+            for hold, stage in stages:
                 if stage.node is node:
-                    share.next = share.closing_of(stage)
-            if any(share.next for share in shares):
+                    hold.next = hold.closing_of(stage)
+            if any(hold.next for hold in holds):
                 return True
         return False
 
 
 def _has_nothing_to_do(task: Task) -> bool:
-    is_held = task.shares.holds_handover or task.shares.held_times
+    is_held = task.holds.holds_handover or task.holds.held_times
     is_done = task.has_committed_all and not task.committed_position.unreported
     return is_done and task.progress.is_settled and not is_held
 

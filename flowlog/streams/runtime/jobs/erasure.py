@@ -2,9 +2,7 @@
 
 It takes the tasks through the phases that `stored.erasures` lists.
 
-A request's *cut* is the offsets that divide the key's old records from its new ones. A *job* is long
-work that a worker does beside its input, and its *share* is its state in one task. A share may *hold*
-(pause) the task's input, time or queries, or its handover to a new version of the app.
+A request's *cut* is the offsets that divide the key's old records from its new ones.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.control.logs.erasure_log import ErasureLog, input_ends, partitions_behind
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.steps.old_records import take_eras
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.stored.erasures import Erasure, ErasureProgress
@@ -27,7 +25,7 @@ from .erasing import RowSearch, drop_calls, erase_rows
 from .job import IsOver, Job, JobTools, Need, follow
 
 
-class ErasureShare(Share):
+class ErasureHold(TaskHold):
     """The job's state in one task: its progress in erasures.
 
     It holds the input while the task is behind or has paused, and the time during a search.
@@ -58,14 +56,14 @@ class ErasureShare(Share):
         return {"erasure": self.progress}
 
     def hold(self, *, holds_input: bool) -> None:
-        holds = holds_input, self.search is not None
-        if holds != (self.holds_input, self.holds_time):
-            self.holds_input, self.holds_time = holds
+        wanted = holds_input, self.search is not None
+        if wanted != (self.holds_input, self.holds_time):
+            self.holds_input, self.holds_time = wanted
             self.holds_steps = self.holds_time and not self.waits_for_calls
-            self.task.shares.refresh()
+            self.task.holds.refresh()
 
 
-class ErasureJob(Job[ErasureShare]):
+class ErasureJob(Job[ErasureHold]):
     """The job that follows the erasure log, and deletes the erased keys' rows from the tasks."""
 
     name = "an erasure"
@@ -79,46 +77,46 @@ class ErasureJob(Job[ErasureShare]):
         """The last erasure whose deletes all tasks have committed."""
         self._take_entries()
 
-    def join(self, task: Task, last: TaskPosition) -> ErasureShare:
-        return ErasureShare(task, self._erased, last.erasure)
+    def join(self, task: Task, last: TaskPosition) -> ErasureHold:
+        return ErasureHold(task, self._erased, last.erasure)
 
-    def poll(self, shares: Sequence[ErasureShare]) -> Sequence[ErasureShare]:
+    def poll(self, holds: Sequence[ErasureHold]) -> Sequence[ErasureHold]:
         """Read the erasure log, and set each task's goal. Raises StateError: ERASURES_LOST."""
-        committed_number = max([share.progress.number for share in shares], default=0)
+        committed_number = max([hold.progress.number for hold in holds], default=0)
         with self._asking_cluster():
             self._follow(max(committed_number, self._session_context.guard.last_erasure))
         self._take_entries()
         if not (committed_number or self._erased.requests):
             return ()
-        for share in shares:
-            self._set_goal(share)
-        return [share for share in shares if share.holds_input or self._log.unfinished]
+        for hold in holds:
+            self._set_goal(hold)
+        return [hold for hold in holds if hold.holds_input or self._log.unfinished]
 
-    def need(self, share: ErasureShare) -> Need | None:
+    def need(self, hold: ErasureHold) -> Need | None:
         if (
-            share.waits_for_calls and share.task.calls.has_records
+            hold.waits_for_calls and hold.task.calls.has_records
         ):  # Their results may still make rows.
             return None
-        return Need.COMMIT if share.goal.number and share.progress < share.goal else None
+        return Need.COMMIT if hold.goal.number and hold.progress < hold.goal else None
 
-    def step(self, share: ErasureShare, is_over: IsOver) -> bool:
-        task = share.task
-        keys = self._keys_to_erase(share)
-        if share.search is None or share.search.keys_by_step != keys:
-            share.search = RowSearch(task, keys)
-            share.hold(holds_input=True)
-        if not share.search.advance(is_over):
+    def step(self, hold: ErasureHold, is_over: IsOver) -> bool:
+        task = hold.task
+        keys = self._keys_to_erase(hold)
+        if hold.search is None or hold.search.keys_by_step != keys:
+            hold.search = RowSearch(task, keys)
+            hold.hold(holds_input=True)
+        if not hold.search.advance(is_over):
             return True
         if not self._has_offsets(task):
             return False
-        search = share.search
-        share.search = None
-        if not share.waits_for_calls:
-            share.hold(holds_input=True)
+        search = hold.search
+        hold.search = None
+        if not hold.waits_for_calls:
+            hold.hold(holds_input=True)
             drop_calls(task, keys)
         with self._steps.calling(task):
             erase_rows(task, search)
-        share.progress = share.goal
+        hold.progress = hold.goal
         task.progress.needs_commit = True
         return True
 
@@ -186,37 +184,37 @@ class ErasureJob(Job[ErasureShare]):
                 self._log.finish(request, input_ends(admin, offsets))
                 self._log.read()
 
-    def _set_goal(self, share: ErasureShare) -> None:
+    def _set_goal(self, hold: ErasureHold) -> None:
         erased = self._erased
         is_live = self._session_context.guard.role.is_live
-        progress = share.progress
+        progress = hold.progress
         goal = ErasureProgress(erased.current_era, has_paused=True)
         if (request := erased.in_progress) and is_live:
             # A task behind a repartition topic pauses at once if it makes calls. Otherwise a hanging
             # call could keep it from pausing, while all other tasks wait for it.
-            pauses_at_once = bool(share.task.calls.stages) and not share.task.external_topics
+            pauses_at_once = bool(hold.task.calls.stages) and not hold.task.external_topics
             goal = ErasureProgress(
                 request.number, pauses_at_once or request.number == self._deleted_number
             )
-        is_behind = goal.number > 0 and share.task.committed_position.erasure < goal
+        is_behind = goal.number > 0 and hold.task.committed_position.erasure < goal
         has_no_cut = progress.has_paused and progress.number > erased.current_era
         is_unknown = progress.number > _last_number(erased.requests)
-        share.goal = goal
+        hold.goal = goal
         if not is_behind:
-            share.search = None
-        share.hold(
+            hold.search = None
+        hold.hold(
             holds_input=is_behind or has_no_cut or is_unknown or bool(request and not is_live)
         )
 
-    def _keys_to_erase(self, share: ErasureShare) -> dict[str, set[bytes]]:
+    def _keys_to_erase(self, hold: ErasureHold) -> dict[str, set[bytes]]:
         """The keys by step. An ended erasure has left rows only in the versions that were not
         running.
         """
         erased = self._erased
         keys = defaultdict[str, set[bytes]](set)
         for request in erased.requests:
-            has_rows = request is erased.in_progress or share.task.app in request.others
-            if has_rows and share.progress.number < request.number <= share.goal.number:
+            has_rows = request is erased.in_progress or hold.task.app in request.others
+            if has_rows and hold.progress.number < request.number <= hold.goal.number:
                 for name, key in erased.keys_of(request).items():
                     keys[name].add(key)
         return dict(keys)

@@ -5,8 +5,7 @@ out, and its failure is committed to a store, where the row's retraction cancels
 as `caught_up` does: in rounds, until the commits have passed the ends of the topics that lead to the task.
 A failure that is older than the wait was not passing. It is deleted in the transaction that reports it.
 
-An *erasure* is the removal of one key's data by `flowlog app forget`. A *job* is long work that a
-worker does beside its input, and its *share* is its state in one task.
+An *erasure* is the removal of one key's data by `flowlog app forget`.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.operators.changing_rows.unreported import Place
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.upstream import topics_by_exchange
@@ -52,7 +51,7 @@ class _Wait:
     ends: dict[Partition, int]
 
 
-class ReportShare(Share):
+class ReportHold(TaskHold):
     """The job's state in one task: the waits that must end before failed rows are reported.
 
     It never pauses the task. Whoever needs all reports waits for `TaskPosition.unreported`.
@@ -76,7 +75,7 @@ class ReportShare(Share):
         self.task.pipeline.unreported.commit = self.task.committed_position.commit_number + 1
 
 
-class ReportJob(Job[ReportShare]):
+class ReportJob(Job[ReportHold]):
     """The job that waits until the app has caught up, and then reports the rows that still fail."""
 
     name = "the report of failed rows"
@@ -93,18 +92,18 @@ class ReportJob(Job[ReportShare]):
         }
         self._repartitions = {name for names in self._written.values() for name in names}
 
-    def join(self, task: Task, last: TaskPosition) -> ReportShare:
-        return ReportShare(task)
+    def join(self, task: Task, last: TaskPosition) -> ReportHold:
+        return ReportHold(task)
 
-    def poll(self, shares: Sequence[ReportShare]) -> Sequence[ReportShare]:
-        failing = [share for share in shares if share.task.committed_position.unreported]
-        for share in failing:
+    def poll(self, holds: Sequence[ReportHold]) -> Sequence[ReportHold]:
+        failing = [hold for hold in holds if hold.task.committed_position.unreported]
+        for hold in failing:
             if self._erased.in_progress or (
-                share.wait and share.wait.erasure_count != len(self._erased.requests)
+                hold.wait and hold.wait.erasure_count != len(self._erased.requests)
             ):
-                share.wait = None
-                share.left.clear()
-        waiting = [share for share in failing if not (share.left or self._erased.in_progress)]
+                hold.wait = None
+                hold.left.clear()
+        waiting = [hold for hold in failing if not (hold.left or self._erased.in_progress)]
         if waiting and self._barriers.may_ask():
             try:
                 self._check(waiting)
@@ -114,34 +113,34 @@ class ReportJob(Job[ReportShare]):
                 )
         return failing
 
-    def need(self, share: ReportShare) -> Need | None:
-        return Need.COMMIT if share.left else None
+    def need(self, hold: ReportHold) -> Need | None:
+        return Need.COMMIT if hold.left else None
 
-    def step(self, share: ReportShare, is_over: IsOver) -> bool:
-        task = share.task
-        passed = share.passed
+    def step(self, hold: ReportHold, is_over: IsOver) -> bool:
+        task = hold.task
+        passed = hold.passed
         task.progress.needs_commit = True
-        while share.left:
+        while hold.left:
             task.pipeline.unreported.maybe_report(
-                *share.left.popleft(), unchanged_since=passed[-1], failing_since=passed[0]
+                *hold.left.popleft(), unchanged_since=passed[-1], failing_since=passed[0]
             )
             if is_over():
                 break
         self._steps.maybe_send(task)
         return True
 
-    def _check(self, shares: Sequence[ReportShare]) -> None:
+    def _check(self, holds: Sequence[ReportHold]) -> None:
         """The ends are read after the commits, so they include all that those have written."""
         positions = self._barriers.positions()
-        parts = {part for share in shares for one in self._rounds(share.task) for part in one}
+        parts = {part for hold in holds for one in self._rounds(hold.task) for part in one}
         ends = self._session_context.quick_admin.end_offsets(sorted(parts))
-        for share in shares:
-            task = share.task
-            wait = share.wait
+        for hold in holds:
+            task = hold.task
+            wait = hold.wait
             if wait is None or not (wait.rounds or wait.ends):
                 commit = task.committed_position.commit_number
                 count = len(self._erased.requests)
-                wait = share.wait = _Wait(commit, count, self._rounds(task), {})
+                wait = hold.wait = _Wait(commit, count, self._rounds(task), {})
             while True:
                 wait.ends = {
                     part: end
@@ -152,8 +151,8 @@ class ReportJob(Job[ReportShare]):
                     break
                 wait.ends = {part: ends[part] for part in wait.rounds.popleft()}
             if not wait.ends:
-                share.passed.append(wait.commit)
-                share.left += task.pipeline.unreported.places()
+                hold.passed.append(wait.commit)
+                hold.left += task.pipeline.unreported.places()
 
     def _rounds(self, task: Task) -> deque[list[Partition]]:
         counts = self._session_context.topics.counts

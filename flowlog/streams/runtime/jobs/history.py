@@ -1,7 +1,6 @@
 """Keeps windows open until a task has read all old records of the sources with `history=True`.
 
-A *history* is the old records, in any order, that a source with `history=True` begins with. A *job* is
-long work that a worker does beside its input, and its *share* is its state in one task.
+A *history* is the old records, in any order, that a source with `history=True` begins with.
 
 Stream time and watermarks go on as usual. Only the steps do not see that time, so no record is late and
 no window closes. The source notes the end of its topic in the connector log. A task downstream of a
@@ -18,7 +17,7 @@ from typing import Any, Final
 
 from flowlog.client.offsets import Partition
 from flowlog.streams.control.logs.connector_log import ConnectorLog, HistoryEnded
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.history import history_inputs
@@ -31,7 +30,7 @@ from .job import IsOver, Job, JobTools, Need
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
-class HistoryHold(Share):
+class HistoryHold(TaskHold):
     """The job's state in one task, which stops the steps' time while a source's history is read.
 
     It also delays the handover to a new version of the app, which must close a history's windows first.
@@ -75,7 +74,7 @@ class HistoryHold(Share):
         self.task.progress.open_histories.discard(name)
         self.passed[name] = self.task.progress.needs_commit = True
         self.holds_handover = not all(self.passed.values())
-        self.task.shares.refresh()
+        self.task.holds.refresh()
 
 
 class HistoryJob(Job[HistoryHold]):
@@ -94,35 +93,35 @@ class HistoryJob(Job[HistoryHold]):
     def join(self, task: Task, last: TaskPosition) -> HistoryHold:
         return HistoryHold(task, self._session_context.topics.topology, last)
 
-    def poll(self, shares: Sequence[HistoryHold]) -> Sequence[HistoryHold]:
-        held = [share for share in shares if share.holds_handover]
+    def poll(self, holds: Sequence[HistoryHold]) -> Sequence[HistoryHold]:
+        held = [hold for hold in holds if hold.holds_handover]
         if held and self._barriers.may_ask():
             with self._asking_cluster():
                 self._events.read()
-                for share in held:
-                    self._find_ends(share)
-        return [share for share in held if share.ends]
+                for hold in held:
+                    self._find_ends(hold)
+        return [hold for hold in held if hold.ends]
 
-    def need(self, share: HistoryHold) -> Need | None:
-        return Need.COMMIT if share.processed() else None
+    def need(self, hold: HistoryHold) -> Need | None:
+        return Need.COMMIT if hold.processed() else None
 
-    def step(self, share: HistoryHold, is_over: IsOver) -> bool:
-        for name in share.processed():
+    def step(self, hold: HistoryHold, is_over: IsOver) -> bool:
+        for name in hold.processed():
             log.info(
                 "%s: task %s has had the history of %s",
                 self._session_context.app,
-                share.task.id,
+                hold.task.id,
                 name,
             )
-            share.end(name)
+            hold.end(name)
         return True
 
-    def _find_ends(self, share: HistoryHold) -> None:
+    def _find_ends(self, hold: HistoryHold) -> None:
         session_context = self._session_context
-        partition = share.task.partition
-        for name, topics in share.inputs.items():
+        partition = hold.task.partition
+        for name, topics in hold.inputs.items():
             ended = self._events.find(HistoryEnded, name, session_context.topics.ids.get(name, ""))
-            if share.passed[name] or not ended or share.ends.setdefault(name) is not None:
+            if hold.passed[name] or not ended or hold.ends.setdefault(name) is not None:
                 continue
             if all(
                 self._barriers.has_passed(
@@ -138,7 +137,7 @@ class HistoryJob(Job[HistoryHold]):
                 }
                 if name in ends:
                     ends[name] = min(ends[name], ended[0].ends.get(partition, 0))
-                share.ends[name] = ends
+                hold.ends[name] = ends
 
     def _is_written(self, name: str, topic: str, positions: Positions) -> bool:
         """Whether all that a history leads to is in a repartition topic.

@@ -2,9 +2,9 @@
 
 A job is work on a worker's tasks that takes too long for one pass of its poll loop.
 
-A job has a `Share` in each task. The share holds the task's input, time or queries back, and adds the job's
-progress to the task's commits, so the job goes on wherever the task starts next. In each pass the `Scheduler`
-polls the job before the tasks take input, and lets it take a bounded step afterwards.
+A job has a `TaskHold` in each task. That may pause the task's input, time or queries, and adds the
+job's progress to the task's commits, so the job goes on wherever the task starts next. In each pass the
+`Scheduler` polls the job before the tasks take input, and lets it take a bounded step afterwards.
 
 A *recompute* deletes an app's state after its code or files have changed, and processes the input
 again. A *session* is one membership of the worker in its app's group.
@@ -27,7 +27,7 @@ from flowlog.streams.ports import Transport
 from flowlog.streams.runtime.session_context import SessionContext
 from flowlog.streams.runtime.step_runner import StepRunner
 from flowlog.streams.runtime.steps.task_context import TaskContext
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import OpenStore
 from flowlog.streams.stored.kept_results import KeptResults
@@ -110,7 +110,7 @@ class JobTools:
     """False in tests that stand in for the app's sources."""
 
 
-class Job[S: Share](ABC):
+class Job[S: TaskHold](ABC):
     """The base class of a long-running job, such as a backfill. `S` is the type of its state in each task.
 
     An instance lasts for one session. Only the task thread calls it.
@@ -127,25 +127,25 @@ class Job[S: Share](ABC):
 
     @abstractmethod
     def join(self, task: Task, last: TaskPosition) -> S:
-        """The share of a task that starts from this commit."""
+        """The hold of a task that starts from this commit."""
 
     @abstractmethod
-    def poll(self, shares: Sequence[S]) -> Sequence[S]:
-        """Learn what the job's log and the other tasks say; return the shares that have work left."""
+    def poll(self, holds: Sequence[S]) -> Sequence[S]:
+        """Learn what the job's log and the other tasks say; return the holds that have work left."""
 
     @abstractmethod
-    def need(self, share: S) -> Need | None:
-        """What the share's next step needs; None while the share waits for something else."""
+    def need(self, hold: S) -> Need | None:
+        """What the hold's next step needs; None while the hold waits for something else."""
 
     @abstractmethod
-    def step(self, share: S, is_over: IsOver) -> bool:
-        """Do a bounded part of the share's work. Returns False if it could do none."""
+    def step(self, hold: S, is_over: IsOver) -> bool:
+        """Do a bounded part of the hold's work. Returns False if it could do none."""
 
-    def run(self, shares: Sequence[S], is_over: IsOver) -> bool:
-        """Take a step for each of these shares while there is time; return whether any did work."""
+    def run(self, holds: Sequence[S], is_over: IsOver) -> bool:
+        """Take a step for each of these holds while there is time; return whether any did work."""
         has_worked = False
-        for share in shares:
-            has_worked |= self.step(share, is_over)
+        for hold in holds:
+            has_worked |= self.step(hold, is_over)
             if has_worked and is_over():
                 break
         return has_worked

@@ -7,9 +7,6 @@ The job also asks for `VIEWS_FORMAT`, if the app has gathered views.
 The earlier rows need no conversion: the steps read both layouts.
 With `OLD_LAYOUTS` set, joins and sessions convert the new rows back, some at each commit.
 Panes are given up before their task takes input, also if changed code cannot use them.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
-share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations
@@ -20,7 +17,7 @@ from typing import Any, Final
 
 from flowlog.streams.formats import LAYOUT_FORMAT, PACKED_FORMAT, VIEWS_FORMAT
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import PLAIN_BYTES_MAX, LayoutUse, TaskPosition
 from flowlog.streams.topology.code.batch_plan import plan_batches
@@ -35,7 +32,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 _ENTRY_BYTES: Final = 17  # beside a name in a commit: its quotes, and a time
 
 
-class LayoutShare(Share):
+class LayoutHold(TaskHold):
     """The job's state in one task: which layouts its stores may use, and do use.
 
     While stores give up their panes, it holds the input, the time and the queries of these.
@@ -96,7 +93,7 @@ class LayoutShare(Share):
         if self._converting and not self._has_panes(self._converting[0]):
             self.task.pipeline.stage_of(self._converting.pop(0)).build_again()
             self._hold()
-            self.task.shares.refresh()
+            self.task.holds.refresh()
 
     @property
     def is_outdated(self) -> bool:
@@ -127,7 +124,7 @@ def _has_use_for_packed_format(topology: Topology, sub_topology: SubTopology) ->
     ) is not None and plan.makes_partial_aggregates
 
 
-class LayoutJob(Job[LayoutShare]):
+class LayoutJob(Job[LayoutHold]):
     """The job that tells tasks when new layouts are allowed, and lets stores give up panes."""
 
     name = "a change of layouts"
@@ -151,40 +148,38 @@ class LayoutJob(Job[LayoutShare]):
         if self._awaits_views_format:
             self._awaits_views_format = not self._session_context.formats.allows(VIEWS_FORMAT)
 
-    def join(self, task: Task, last: TaskPosition) -> LayoutShare:
+    def join(self, task: Task, last: TaskPosition) -> LayoutHold:
         self._is_allowed |= self._is_wanted and last.layouts is LayoutUse.STORED
-        return LayoutShare(
+        return LayoutHold(
             task, last.layouts, is_wanted=self._is_wanted, is_allowed=self._is_allowed
         )
 
-    def poll(self, shares: Sequence[LayoutShare]) -> Sequence[LayoutShare]:
-        if shares:
+    def poll(self, holds: Sequence[LayoutHold]) -> Sequence[LayoutHold]:
+        if holds:
             self._ask_for_views_format()
-        if self._is_wanted and shares:
+        if self._is_wanted and holds:
             self._is_allowed |= self._session_context.formats.allows(LAYOUT_FORMAT)
         if self._is_allowed:
-            for share in shares:
-                if not share.is_allowed:
-                    share.allow(is_allowed=True)
+            for hold in holds:
+                if not hold.is_allowed:
+                    hold.allow(is_allowed=True)
         waiting = [
-            share
-            for share in shares
-            if self._wants_packed_format and not share.task.pipeline.may_use_packed_format
+            hold
+            for hold in holds
+            if self._wants_packed_format and not hold.task.pipeline.may_use_packed_format
         ]
         if waiting and self._session_context.formats.allows(PACKED_FORMAT):
-            for share in waiting:
-                share.allow_packed_format()
+            for hold in waiting:
+                hold.allow_packed_format()
         return [
-            share
-            for share in shares
-            if share.holds_input or (not self._is_wanted and share.is_outdated)
+            hold for hold in holds if hold.holds_input or (not self._is_wanted and hold.is_outdated)
         ]
 
-    def need(self, share: LayoutShare) -> Need:
+    def need(self, hold: LayoutHold) -> Need:
         return Need.COMMIT
 
-    def step(self, share: LayoutShare, is_over: IsOver) -> bool:
-        share.task.progress.needs_commit = True
-        if share.holds_input:
-            share.convert()
+    def step(self, hold: LayoutHold, is_over: IsOver) -> bool:
+        hold.task.progress.needs_commit = True
+        if hold.holds_input:
+            hold.convert()
         return True

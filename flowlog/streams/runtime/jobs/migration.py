@@ -4,9 +4,6 @@ Such scans are called *walks*, and the task begins with them.
 
 Until they end, the task takes no input and its time stands still, so each row is read exactly once.
 Each batch is committed together with the walk's cursor.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
-share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations
@@ -21,7 +18,7 @@ from msgspec.structs import replace
 from flowlog.base.logs import RARELY
 from flowlog.streams.control.checks.state_changes import has_other_code
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, Flushed, unpack_timestamps
 from flowlog.streams.stored.positions import RowWalk, TaskPosition
@@ -36,7 +33,7 @@ from .scans import RowScan, StoredRows
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
-class RowWalks(Share):
+class RowWalks(TaskHold):
     """A task's pending scans of stored rows, for migrations and backfills.
 
     It holds the input, the time and the queries, each as of the last commit.
@@ -79,7 +76,7 @@ class RowWalks(Share):
         self.incomplete = frozenset(
             node.name for table in tables for node in (table, *following_tables(table))
         )
-        self.task.shares.refresh()
+        self.task.holds.refresh()
 
     def advance(self, is_over: IsOver) -> None:
         """Run one batch. The task must have nothing to commit before, and be committed after.
@@ -174,21 +171,21 @@ class MigrationJob(Job[RowWalks]):
     def join(self, task: Task, last: TaskPosition) -> RowWalks:
         return RowWalks(task, last.walks)
 
-    def poll(self, shares: Sequence[RowWalks]) -> Sequence[RowWalks]:
-        return [share for share in shares if share.holds_input]
+    def poll(self, holds: Sequence[RowWalks]) -> Sequence[RowWalks]:
+        return [hold for hold in holds if hold.holds_input]
 
-    def need(self, share: RowWalks) -> Need | None:
-        if not share.pending:
+    def need(self, hold: RowWalks) -> Need | None:
+        if not hold.pending:
             return None
         with self._asking_cluster():
-            is_migration = bool(share.pending[0].migration)
+            is_migration = bool(hold.pending[0].migration)
             if not is_migration or self._barriers.has_passed("code", self._is_code_current):
                 return Need.COMMIT
         return None
 
-    def step(self, share: RowWalks, is_over: IsOver) -> bool:
-        with self._steps.calling(share.task):
-            share.advance(is_over)
+    def step(self, hold: RowWalks, is_over: IsOver) -> bool:
+        with self._steps.calling(hold.task):
+            hold.advance(is_over)
         return True
 
     def _is_code_current(self, positions: Positions) -> bool:

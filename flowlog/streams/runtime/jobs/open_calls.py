@@ -5,9 +5,6 @@ Each commit writes them to a topic, and a starting task reads them back.
 A task stores nothing while another job holds it, or while versions change over. It waits for its calls
 then, so erasures, migrations, backfills and rebuilds never meet a waiting record. Only an erasure in a task
 behind an outbox does not wait.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
-share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations
@@ -25,7 +22,7 @@ from flowlog.streams.control.checks.open_calls import records_without_step
 from flowlog.streams.formats import CALLS_FORMAT, SHARED_MESSAGES_FORMAT
 from flowlog.streams.losses import note_loss
 from flowlog.streams.runtime.steps.call_queue import CallQueue
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import OpenCalls, TaskPosition
 from flowlog.streams.topology.analysis.calls import may_share_messages
@@ -42,7 +39,7 @@ END_CHECK_S: Final = 2.0
 _LOST: Final = "%s lacks %d records that waited in %s, task %s. They get no results"
 
 
-class CallsShare(Share):
+class OpenCallsHold(TaskHold):
     """The job's state in one task, which stores and loads that task's waiting records.
 
     It holds the task's input, time and steps until the stored rows are read.
@@ -82,12 +79,12 @@ class CallsShare(Share):
     def _may_store(self) -> bool:
         """What a job has held back is behind the time of the last commit, until the next one."""
         self._was_time_held |= self._is_time_held()
-        shares = self.task.shares
-        return self._job.may_store and not (self._was_time_held or shares.waits_for_calls)
+        holds = self.task.holds
+        return self._job.may_store and not (self._was_time_held or holds.waits_for_calls)
 
     def _is_time_held(self) -> bool:
         watermarks = self.task.progress.watermarks
-        return bool(self.task.shares.held_times or watermarks.owes_results or watermarks.backfilled)
+        return bool(self.task.holds.held_times or watermarks.owes_results or watermarks.backfilled)
 
     def _prefix(self, step: str, stored: OpenCalls) -> bytes:
         topic = stored.key_topic or stored.topic
@@ -127,7 +124,7 @@ class CallsShare(Share):
         calls.note_offsets(self.task.committed_offsets)
         self._hold(is_loading=False)
         self.task.progress.needs_commit = True
-        self.task.shares.refresh()
+        self.task.holds.refresh()
 
     # Commits
 
@@ -201,7 +198,7 @@ class CallsShare(Share):
             self.task.calls.note_offsets(self.task.committed_offsets)
 
 
-class OpenCallsJob(Job[CallsShare]):
+class OpenCallsJob(Job[OpenCallsHold]):
     """The job that reads waiting records back when tasks start.
 
     The tasks that start together share one read of the topic.
@@ -226,7 +223,7 @@ class OpenCallsJob(Job[CallsShare]):
         if self._is_usable:
             self._ask_for_formats()
         self._reader: BoundedReader | None = None
-        self._loading: Sequence[CallsShare] = ()
+        self._loading: Sequence[OpenCallsHold] = ()
         self._asked: Future[Mapping[Partition, int]] | None = None
         self._next_check_s = -inf
 
@@ -240,51 +237,51 @@ class OpenCallsJob(Job[CallsShare]):
         self._has_format = allows(CALLS_FORMAT)
         self.may_share_messages = self._wants_to_share and allows(SHARED_MESSAGES_FORMAT)
 
-    def join(self, task: Task, last: TaskPosition) -> CallsShare:
-        return CallsShare(task, self, last)
+    def join(self, task: Task, last: TaskPosition) -> OpenCallsHold:
+        return OpenCallsHold(task, self, last)
 
-    def poll(self, shares: Sequence[CallsShare]) -> Sequence[CallsShare]:
+    def poll(self, holds: Sequence[OpenCallsHold]) -> Sequence[OpenCallsHold]:
         if self._is_usable:
             self._ask_for_formats()
             self._follow_end()
-        self._loading = [share for share in self._loading if share in shares]
+        self._loading = [hold for hold in self._loading if hold in holds]
         if not self._loading:
             self.close()
-        return [share for share in shares if share.holds_input]
+        return [hold for hold in holds if hold.holds_input]
 
-    def need(self, share: CallsShare) -> Need:
+    def need(self, hold: OpenCallsHold) -> Need:
         """Its calls start once it is loaded, so it waits as input does for the tables that they may query."""
         return Need.TURN
 
-    def run(self, shares: Sequence[CallsShare], is_over: IsOver) -> bool:
+    def run(self, holds: Sequence[OpenCallsHold], is_over: IsOver) -> bool:
         has_worked = False
         with self._asking_cluster():
             if self._reader is None:
-                self._reader = self._open_reader(shares)
-                self._loading = shares
+                self._reader = self._open_reader(holds)
+                self._loading = holds
             while self._reader.left and not is_over():
                 if not (batches := self._reader.poll(0).batches):
                     break
                 has_worked = True
                 for message in chain(*batches.values()):
-                    for share in self._loading:
-                        share.take(message)
+                    for hold in self._loading:
+                        hold.take(message)
             if not self._reader.left:
                 self.close()
-                for share in self._loading:
-                    has_worked |= self.step(share, is_over)
+                for hold in self._loading:
+                    has_worked |= self.step(hold, is_over)
         return has_worked
 
-    def step(self, share: CallsShare, is_over: IsOver) -> bool:
+    def step(self, hold: OpenCallsHold, is_over: IsOver) -> bool:
         """End a task's load. If rows are missing, the topic may be a copy with other offsets."""
-        missing = share.missing_counts()
-        if missing and share.start_offset:
-            share.start_offset = 0
+        missing = hold.missing_counts()
+        if missing and hold.start_offset:
+            hold.start_offset = 0
             return True
         for step, count in missing.items():
-            log.error(_LOST, self.part.topic, count, step, share.task.id)
+            log.error(_LOST, self.part.topic, count, step, hold.task.id)
             note_loss("input")
-        share.end_load()
+        hold.end_load()
         return True
 
     def close(self) -> None:
@@ -293,12 +290,12 @@ class OpenCallsJob(Job[CallsShare]):
         if reader is not None:
             reader.close()
 
-    def _open_reader(self, shares: Sequence[CallsShare]) -> BoundedReader:
+    def _open_reader(self, holds: Sequence[OpenCallsHold]) -> BoundedReader:
         admin = self._session_context.admin
         ranges = {}
         if admin.describe_topics([self.part.topic]):
             held = admin.offset_ranges([self.part])[self.part]
-            start = max(held.start, min(share.start_offset for share in shares))
+            start = max(held.start, min(hold.start_offset for hold in holds))
             ranges[self.part] = OffsetRange(min(start, held.end), held.end)
         return BoundedReader(admin, ranges, patience_s=inf)
 

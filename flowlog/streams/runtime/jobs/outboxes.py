@@ -6,8 +6,6 @@ Two things wait for that format:
   at a commit that has all its commands, because an earlier worker may have made calls for undecided ones.
 - Async steps move to tasks of their own, which needs an empty group; see `control/startup/outboxes.py`. Each
   task's commits say that its worker is ready. When all do, all workers end their sessions and start new ones.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from typing import Any, Final
 
 from flowlog.streams.control.startup.outboxes import allowed_outboxes, warn_of_forbidden_outboxes
 from flowlog.streams.formats import OUTBOX_FORMAT
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.event_readers import event_readers
@@ -28,7 +26,7 @@ RETRY_S: Final = 60.0
 """A session that has begun among ready workers, and has not moved the steps, lasts at least so long."""
 
 
-class OutboxShare(Share):
+class OutboxHold(TaskHold):
     """The job's state in one task. Only the task of an aggregate has any."""
 
     def __init__(self, task: Task, job: OutboxJob, last: TaskPosition) -> None:
@@ -54,7 +52,7 @@ class OutboxShare(Share):
 
     @property
     def _awaits_outboxes(self) -> bool:
-        return self._job.awaits_outboxes and not self.task.shares.is_filling
+        return self._job.awaits_outboxes and not self.task.holds.is_filling
 
     @property
     def _may_begin_event_ids(self) -> bool:
@@ -76,7 +74,7 @@ class OutboxShare(Share):
             self.task.pipeline.has_event_ids = self._has_event_ids
 
 
-class OutboxJob(Job[OutboxShare]):
+class OutboxJob(Job[OutboxHold]):
     """The job that asks for `OUTBOX_FORMAT`, and ends the session when async steps can move."""
 
     name = "the move of async steps"
@@ -104,16 +102,16 @@ class OutboxJob(Job[OutboxShare]):
         is_rebuilt = guard.versions.next or not guard.role.is_live
         return not is_rebuilt and self._session_context.clock.monotonic_s() >= self._earliest_s
 
-    def join(self, task: Task, last: TaskPosition) -> OutboxShare:
-        return OutboxShare(task, self, last)
+    def join(self, task: Task, last: TaskPosition) -> OutboxHold:
+        return OutboxHold(task, self, last)
 
-    def poll(self, shares: Sequence[OutboxShare]) -> Sequence[OutboxShare]:
+    def poll(self, holds: Sequence[OutboxHold]) -> Sequence[OutboxHold]:
         if not self._commands:
             return ()
         self.has_format = self._session_context.formats.allows(OUTBOX_FORMAT)
-        for share in shares:
-            if share.commands_topic and share.is_outdated:
-                share.task.progress.needs_commit = True
+        for hold in holds:
+            if hold.commands_topic and hold.is_outdated:
+                hold.task.progress.needs_commit = True
         if self.awaits_outboxes and self._barriers.may_ask():
             with self._asking_cluster():
                 self._session_context.topics.has_new_outboxes = self._are_all_ready(
@@ -121,10 +119,10 @@ class OutboxJob(Job[OutboxShare]):
                 )
         return ()
 
-    def need(self, share: OutboxShare) -> None:
+    def need(self, hold: OutboxHold) -> None:
         return None
 
-    def step(self, share: OutboxShare, is_over: IsOver) -> bool:
+    def step(self, hold: OutboxHold, is_over: IsOver) -> bool:
         return False
 
     def _are_all_ready(self, positions: Mapping[tuple[str, int], TaskPosition]) -> bool:

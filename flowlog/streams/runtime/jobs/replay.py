@@ -4,8 +4,6 @@ The requests are in the app's *replay log*, a topic that is read outside the con
 
 A task's earlier owner may have committed a replay that this worker has not read yet. So a task replays
 nothing until the log has been read to an end that was looked up after the task had started.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ from flowlog.streams.control.logs.control_log import LOOK_S
 from flowlog.streams.ports import Work
 from flowlog.streams.runtime.steps.lifecycle import RUNNING
 from flowlog.streams.runtime.steps.task_context import TaskContext
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.failures import record_of
@@ -38,7 +36,7 @@ log: Final = logging.getLogger("flowlog.streams.replays")
 READ_S: Final = 0.1
 
 
-class ReplayShare(Share):
+class ReplayHold(TaskHold):
     """The job's state in one task: the dead letters that wait to be retried there.
 
     It never pauses the task, and commits each outcome as a record of the replay log.
@@ -62,11 +60,11 @@ class ReplayShare(Share):
             task_context.topology,
             task_context.partition_counts,
             task.pipeline,
-            task.shares.of(Backfills),
+            task.holds.of(Backfills),
         )
 
 
-class ReplayJob(Job[ReplayShare]):
+class ReplayJob(Job[ReplayHold]):
     """The job that replays the dead letters that users ask for.
 
     It does nothing in an app without `fl.dlq()`.
@@ -95,11 +93,11 @@ class ReplayJob(Job[ReplayShare]):
 
     # The task thread
 
-    def join(self, task: Task, last: TaskPosition) -> ReplayShare:
+    def join(self, task: Task, last: TaskPosition) -> ReplayHold:
         self._drawn_ticket += 1
-        return ReplayShare(task, self._tools.task_context, self._drawn_ticket)
+        return ReplayHold(task, self._tools.task_context, self._drawn_ticket)
 
-    def poll(self, shares: Sequence[ReplayShare]) -> Sequence[ReplayShare]:
+    def poll(self, holds: Sequence[ReplayHold]) -> Sequence[ReplayHold]:
         role = self._session_context.guard.role
         if not self._log.replays.waiting or not role.is_live or role.drain_request:
             return ()
@@ -107,12 +105,12 @@ class ReplayJob(Job[ReplayShare]):
         with self._lock:
             served = self._served_ticket
             waiting = list(self._log.replays.waiting.items())
-        for share in shares:
-            task = share.task
-            share.due = []
+        for hold in holds:
+            task = hold.task
+            hold.due = []
             # A commit without offsets would not fence a worker that has lost the task.
-            if share.ticket <= served and task.next_offsets:
-                by_part.update({(topic, task.partition): share for topic in task.topics})
+            if hold.ticket <= served and task.next_offsets:
+                by_part.update({(topic, task.partition): hold for topic in task.topics})
         deferred = {deferral.record for deferral in self._session_context.guard.versions.deferred}
         sinks = {
             connector.name
@@ -128,22 +126,22 @@ class ReplayJob(Job[ReplayShare]):
             owner = by_part.get(self._place(letter))
             if owner is not None and owner.taken.get(name, -1) not in (None, request):
                 owner.due.append((name, request, letter))
-        return [share for share in shares if share.due]
+        return [hold for hold in holds if hold.due]
 
-    def need(self, share: ReplayShare) -> Need | None:
+    def need(self, hold: ReplayHold) -> Need | None:
         """A letter's task waits for all its calls, so it first works off those that have no place yet."""
         has_backlog = any(
-            len(queue.records) > queue.node.concurrency for queue in share.task.calls.stages
+            len(queue.records) > queue.node.concurrency for queue in hold.task.calls.stages
         )
-        return Need.TURN if share.task.is_loaded and not has_backlog else None
+        return Need.TURN if hold.task.is_loaded and not has_backlog else None
 
-    def step(self, share: ReplayShare, is_over: IsOver) -> bool:
-        task = share.task
-        for name, request, letter in share.due:
+    def step(self, hold: ReplayHold, is_over: IsOver) -> bool:
+        task = hold.task
+        for name, request, letter in hold.due:
             task.progress.needs_commit = True
             with self._steps.calling(task):
-                state = share.replayer.run(letter, request, task.wall_clock())
-            share.taken[name] = None if state == "replayed" else request
+                state = hold.replayer.run(letter, request, task.wall_clock())
+            hold.taken[name] = None if state == "replayed" else request
             if is_over() or task.state is not RUNNING:
                 break
         return True

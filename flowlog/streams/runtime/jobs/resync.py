@@ -6,8 +6,6 @@ The outputs may hold the rows of an *earlier table*, that of the app's previous 
 them, the task copies its part of that table into a scratch store, deletes the rows that it does not
 have, and then writes those that differ. A key may belong to another task than before, so no task
 writes until all have committed their deletes.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ from flowlog.streams.control.logs.resync import ResyncLog, unfinished_partitions
 from flowlog.streams.control.resources.changelog_reading import logged_rows
 from flowlog.streams.operators.joins.foreign_key_join import result_of
 from flowlog.streams.records import Tombstone
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, Update, pack_value, unpack_value
 from flowlog.streams.state.store import Change, Store, StorePosition
@@ -51,7 +49,7 @@ _OTHER_KEYS: Final = (
 )
 
 
-class ResyncShare(Share):
+class ResyncHold(TaskHold):
     """The job's state in one task: its progress in resyncs. It never pauses the task."""
 
     def __init__(self, task: Task, progress: ResyncProgress) -> None:
@@ -71,7 +69,7 @@ class ResyncShare(Share):
         self.request = next(own, None)
 
 
-class ResyncJob(Job[ResyncShare]):
+class ResyncJob(Job[ResyncHold]):
     """The job that follows the resync log, and runs a `TaskResync` for each task with a request."""
 
     name = "a resync"
@@ -81,34 +79,34 @@ class ResyncJob(Job[ResyncShare]):
         self._requests = ResyncLog(tools.session_context.quick_admin, tools.session_context.app)
         tables = tools.session_context.topics.topology.tables()
         self._has_outputs = any(output_topics(node) for _, node in tables)
-        self._open: dict[ResyncShare, TaskResync] = {}
+        self._open: dict[ResyncHold, TaskResync] = {}
 
-    def join(self, task: Task, last: TaskPosition) -> ResyncShare:
-        return ResyncShare(task, last.resync)
+    def join(self, task: Task, last: TaskPosition) -> ResyncHold:
+        return ResyncHold(task, last.resync)
 
-    def poll(self, shares: Sequence[ResyncShare]) -> Sequence[ResyncShare]:
+    def poll(self, holds: Sequence[ResyncHold]) -> Sequence[ResyncHold]:
         if self._has_outputs:
             follow(self._requests)
         if not (self._requests.entries or self._open):
             return ()
         role = self._session_context.guard.role
-        for share in shares:
-            share.find_request(
+        for hold in holds:
+            hold.find_request(
                 self._requests.entries if role.is_live and not role.drain_request else ()
             )
-        for share, resync in list(self._open.items()):
-            if share not in shares or resync.request != share.request:
-                self._open.pop(share).close()
-        return [share for share in shares if share.request is not None]
+        for hold, resync in list(self._open.items()):
+            if hold not in holds or resync.request != hold.request:
+                self._open.pop(hold).close()
+        return [hold for hold in holds if hold.request is not None]
 
-    def need(self, share: ResyncShare) -> Need | None:
-        request = share.request
-        resync = self._open.get(share)
-        if request is None or not share.task.serves(request.table):
+    def need(self, hold: ResyncHold) -> Need | None:
+        request = hold.request
+        resync = self._open.get(hold)
+        if request is None or not hold.task.serves(request.table):
             return None
         if resync is None or resync.is_loading:
             return Need.NOTHING
-        if resync.reader is None or share.progress.step is not ResyncStep.WRITING:
+        if resync.reader is None or hold.progress.step is not ResyncStep.WRITING:
             return Need.COMMIT
         with self._asking_cluster():
             have_all_deleted = partial(self._have_all_deleted, request)
@@ -116,16 +114,16 @@ class ResyncJob(Job[ResyncShare]):
                 return Need.COMMIT
         return None
 
-    def step(self, share: ResyncShare, is_over: IsOver) -> bool:
-        resync = self._open.get(share)
+    def step(self, hold: ResyncHold, is_over: IsOver) -> bool:
+        resync = self._open.get(hold)
         if resync is not None and not resync.is_loading:
-            with self._steps.calling(share.task):
+            with self._steps.calling(hold.task):
                 resync.advance(is_over)
             return True
         with self._asking_cluster():
             if resync is not None:
                 return resync.load(is_over)
-            self._open[share] = self._begin(share)
+            self._open[hold] = self._begin(hold)
             return True
         return False
 
@@ -143,11 +141,11 @@ class ResyncJob(Job[ResyncShare]):
         app = self._session_context.app
         return not unfinished_partitions(admin, app, request, ResyncStep.WRITING, positions)
 
-    def _begin(self, share: ResyncShare) -> TaskResync:
-        task = share.task
-        request = share.request
+    def _begin(self, hold: ResyncHold) -> TaskResync:
+        task = hold.task
+        request = hold.request
         admin = self._session_context.admin
-        assert request is not None, "the share has work left"
+        assert request is not None, "the hold has work left"
         reader = None
         scratch = None
         parts = admin.partitions([request.earlier.changelog]) if request.earlier else []
@@ -162,7 +160,7 @@ class ResyncJob(Job[ResyncShare]):
                 stack.callback(scratch.clear)
             elif request.earlier is not None:
                 log.warning(_EARLIER_LOST, request.earlier.changelog, request.table)
-            return TaskResync(share, request, reader, scratch, stack.pop_all())
+            return TaskResync(hold, request, reader, scratch, stack.pop_all())
 
 
 class TaskResync:
@@ -170,15 +168,15 @@ class TaskResync:
 
     def __init__(
         self,
-        share: ResyncShare,
+        hold: ResyncHold,
         request: Resync,
         reader: BoundedReader | None,
         scratch: Store | None,
         stack: ExitStack,
     ) -> None:
         """If the request has an earlier table, `reader` reads it for the empty store `scratch`."""
-        task = share.task
-        self._share = share
+        task = hold.task
+        self._hold = hold
         self.request = request
         self.reader = reader
         self._scratch = scratch
@@ -201,8 +199,8 @@ class TaskResync:
             time_ms = request.earlier.closed_at_ms[task.partition]
             self._closed_at_ms = time_ms - (stage.delay_ms or 0)
         has_lost_earlier = request.earlier is not None and scratch is None
-        if share.progress.number != request.number or has_lost_earlier:
-            share.progress = ResyncProgress(request.number, ResyncStep.DELETING)
+        if hold.progress.number != request.number or has_lost_earlier:
+            hold.progress = ResyncProgress(request.number, ResyncStep.DELETING)
 
     @property
     def is_loading(self) -> bool:
@@ -235,15 +233,15 @@ class TaskResync:
 
     def advance(self, is_over: IsOver) -> None:
         """Write one batch, right after a commit. Raises ProcessingError if an output refuses a row."""
-        share = self._share
+        hold = self._hold
         rows = StoredRows(self._node, self._store)
-        number = share.progress.number
-        step = share.progress.step
-        share.task.progress.needs_commit = True
+        number = hold.progress.number
+        step = hold.progress.step
+        hold.task.progress.needs_commit = True
         if self._emit is None:
-            share.progress = ResyncProgress(number, ResyncStep.DONE)
+            hold.progress = ResyncProgress(number, ResyncStep.DONE)
             return
-        cursor = RowCursor(share.progress.head)
+        cursor = RowCursor(hold.progress.head)
         if step is ResyncStep.DELETING and self._scratch is not None:
             scan = self._scan = self._scan or RowScan(self._scratch, cursor)
             gone = (
@@ -260,9 +258,9 @@ class TaskResync:
         self._scan = None  # After an error, the batch is read again.
         self._emit(updates)
         if scan.is_done:
-            share.progress = ResyncProgress(number, ResyncStep(step + 1))
+            hold.progress = ResyncProgress(number, ResyncStep(step + 1))
         else:
-            share.progress = ResyncProgress(number, step, scan.cursor.head)
+            hold.progress = ResyncProgress(number, step, scan.cursor.head)
             self._scan = scan
 
     def _is_gone(self, rows: StoredRows, key: bytes) -> bool:

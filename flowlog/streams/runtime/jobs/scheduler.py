@@ -1,8 +1,6 @@
 """Gives long jobs, such as backfills and migrations, time slices in a worker's poll loop.
 
 It decides which job works on which task. It knows no kind of job, and does no I/O.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations
@@ -12,7 +10,7 @@ from contextlib import ExitStack, closing
 from typing import Any, Final
 
 from flowlog.streams.runtime.steps.lifecycle import RUNNING
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
 
@@ -40,12 +38,12 @@ class Scheduler:
             self._jobs = [stack.enter_context(closing(kind(tools))) for kind in table]
             self._stack = stack.pop_all()
         self._blockers = [[list(table).index(kind) for kind in kinds] for kinds in table.values()]
-        self._pending: list[Sequence[Share]] = [() for _ in table]
+        self._pending: list[Sequence[TaskHold]] = [() for _ in table]
 
     def close(self) -> None:
         self._stack.close()
 
-    def join(self, task: Task, last: TaskPosition) -> list[Share]:
+    def join(self, task: Task, last: TaskPosition) -> list[TaskHold]:
         """See `JoinJobs`."""
         return [job.join(task, last) for job in self._jobs]
 
@@ -56,15 +54,15 @@ class Scheduler:
 
     def unfinished(self) -> list[str]:
         """The names of the jobs that had work left at the last poll."""
-        return [job.name for job, shares in zip(self._jobs, self._pending, strict=True) if shares]
+        return [job.name for job, holds in zip(self._jobs, self._pending, strict=True) if holds]
 
     def poll(self, tasks: Collection[Task]) -> None:
         """Poll the jobs. Call it in each pass before the tasks take input, which a job may hold
         back.
         """
         self._barriers.begin_pass()
-        # Some tasks have further shares after those of the jobs.
-        by_job = list(zip(*[task.shares.all for task in tasks], strict=False))
+        # Some tasks have further holds after those of the jobs.
+        by_job = list(zip(*[task.holds.all for task in tasks], strict=False))
         self._pending = [
             job.poll(by_job[index] if by_job else ()) for index, job in enumerate(self._jobs)
         ]
@@ -79,29 +77,27 @@ class Scheduler:
     def _run(
         self,
         job: Job[Any],
-        shares: Sequence[Share],
+        holds: Sequence[TaskHold],
         blockers: Sequence[int],
         free_tasks: Callable[[], Collection[Task]],
         commit: Callable[[], None],
     ) -> bool:
-        shares = [share for share in shares if not _is_blocked(share.task, blockers)]
-        needs = {share: need for share in shares if (need := job.need(share))}
-        if any(_waits_for_commit(share.task, need) for share, need in needs.items()):
+        holds = [hold for hold in holds if not _is_blocked(hold.task, blockers)]
+        needs = {hold: need for hold in holds if (need := job.need(hold))}
+        if any(_waits_for_commit(hold.task, need) for hold, need in needs.items()):
             commit()  # It may give another job work.
-            needs = {
-                share: needs[share] for share in needs if not _is_blocked(share.task, blockers)
-            }
+            needs = {hold: needs[hold] for hold in needs if not _is_blocked(hold.task, blockers)}
         free = set(free_tasks())
-        ready = [share for share, need in needs.items() if _is_ready(share.task, need, free)]
+        ready = [hold for hold, need in needs.items() if _is_ready(hold.task, need, free)]
         end_s = self._clock.monotonic_s() + WORK_S
         has_worked = bool(ready) and job.run(ready, lambda: self._clock.monotonic_s() >= end_s)
-        if has_worked and any(needs[share] is Need.COMMIT for share in ready):
+        if has_worked and any(needs[hold] is Need.COMMIT for hold in ready):
             commit()
         return has_worked
 
 
 def _is_blocked(task: Task, blockers: Sequence[int]) -> bool:
-    return any(task.shares.all[index].holds_input for index in blockers)
+    return any(task.holds.all[index].holds_input for index in blockers)
 
 
 def _is_ready(task: Task, need: Need, free: Collection[Task]) -> bool:
@@ -112,6 +108,6 @@ def _is_ready(task: Task, need: Need, free: Collection[Task]) -> bool:
 
 def _waits_for_commit(task: Task, need: Need) -> bool:
     """Whether a commit would make the task ready. None does while its async calls are running."""
-    if need is Need.NOTHING or task.shares.holds_commit:
+    if need is Need.NOTHING or task.holds.holds_commit:
         return False
     return not (task.state is RUNNING if need is Need.TURN else task.is_at_commit)

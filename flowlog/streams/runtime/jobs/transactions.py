@@ -9,8 +9,6 @@
 At a rebuild's switch, both versions must have taken the same rows, or later steps would miss or repeat changes.
 So the live version commits its frontiers, the new one goes by those, and they stand still during the switch.
 Rows that the new version has not got in its own queues are then taken at once.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 Rationale: docs/decisions/0280-transactions-in-views.md.
 """
 
@@ -25,9 +23,9 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.control.logs.source_progress import SourceProgress
 from flowlog.streams.formats import TRANSACTIONS_FORMAT
 from flowlog.streams.log_positions import LogPosition
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.runtime.tasks.transaction_shares import SourceShare, WaitingShare
+from flowlog.streams.runtime.tasks.transaction_holds import SourceHold, WaitingHold
 from flowlog.streams.stored.positions import TaskPosition, TransactionWaits
 from flowlog.streams.topology.graph.names import application_id, gather_topic, name_and_version
 
@@ -40,7 +38,7 @@ SAMPLE_S: Final = 0.04
 WARN_S: Final = 60.0
 
 
-class TransactionJob(Job[Share]):
+class TransactionJob(Job[TaskHold]):
     """The job that follows the sources' positions for the views' task."""
 
     name = "the wait for whole transactions"
@@ -64,59 +62,59 @@ class TransactionJob(Job[Share]):
         """The drain request during which that was read."""
         self._next_sample_s = self._next_warning_s = -inf
 
-    def join(self, task: Task, last: TaskPosition) -> Share:
+    def join(self, task: Task, last: TaskPosition) -> TaskHold:
         plan = self._topology.transactions
         if task.sub_topology.exchanges:
-            return WaitingShare(task, self._topology, last, is_on=self._is_on(last))
+            return WaitingHold(task, self._topology, last, is_on=self._is_on(last))
         if self._is_needed and plan.ways.keys() & task.sub_topology.topics:
-            return SourceShare(task, plan, is_on=self._has_format)
-        return Share(task)
+            return SourceHold(task, plan, is_on=self._has_format)
+        return TaskHold(task)
 
     def _is_on(self, last: TaskPosition) -> bool:
         return self._has_format or (self._is_needed and last.format >= TRANSACTIONS_FORMAT)
 
-    def poll(self, shares: Sequence[Share]) -> Sequence[Share]:
+    def poll(self, holds: Sequence[TaskHold]) -> Sequence[TaskHold]:
         if not self._is_needed:
             return ()
         if not self._has_format and self._session_context.formats.allows(TRANSACTIONS_FORMAT):
             self._has_format = True
-            for share in shares:
-                if isinstance(share, SourceShare | WaitingShare):
-                    share.turn_on()
-        own = [share for share in shares if isinstance(share, WaitingShare) and share.frontiers]
+            for hold in holds:
+                if isinstance(hold, SourceHold | WaitingHold):
+                    hold.turn_on()
+        own = [hold for hold in holds if isinstance(hold, WaitingHold) and hold.frontiers]
         if not own:
             self.close()
             return ()
-        [share] = own
+        [hold] = own
         request = self._session_context.guard.role.drain_request
-        share.hold_handover(request not in (0, share.drained_request))
-        share.is_rebuilt = bool(self._session_context.guard.versions.next)
+        hold.hold_handover(request not in (0, hold.drained_request))
+        hold.is_rebuilt = bool(self._session_context.guard.versions.next)
         with self._asking_cluster():
-            self._read_positions(share)
-            self._read_other_version(share)
+            self._read_positions(hold)
+            self._read_other_version(hold)
             if not request:
-                self._sample(share)
+                self._sample(hold)
         if self._session_context.guard.role.is_live:  # Otherwise it waits for the live version.
-            self._warn_of_waits(share)
-        share.maybe_ask_for_commit()
-        has_resumed = share.drained_request and not request
-        return own if share.has_work or share.holds_handover or has_resumed else ()
+            self._warn_of_waits(hold)
+        hold.maybe_ask_for_commit()
+        has_resumed = hold.drained_request and not request
+        return own if hold.has_work or hold.holds_handover or has_resumed else ()
 
-    def need(self, share: Share) -> Need | None:
+    def need(self, hold: TaskHold) -> Need | None:
         """The bounds stay until the views have published the rows up to them."""
-        shares = share.task.shares
-        return None if shares.awaits_commit or shares.holds_input else Need.TURN
+        holds = hold.task.holds
+        return None if holds.awaits_commit or holds.holds_input else Need.TURN
 
-    def step(self, share: Share, is_over: IsOver) -> bool:
-        assert isinstance(share, WaitingShare), "no other share has work"
+    def step(self, hold: TaskHold, is_over: IsOver) -> bool:
+        assert isinstance(hold, WaitingHold), "no other hold has work"
         request = self._session_context.guard.role.drain_request
         if not request:
-            share.drained_request = 0
-            share.advance(self._session_context.clock.monotonic_s())
-        elif share.drained_request != request:
-            self._drain(share, request)
-        with self._steps.calling(share.task):
-            return share.take_due_rows()
+            hold.drained_request = 0
+            hold.advance(self._session_context.clock.monotonic_s())
+        elif hold.drained_request != request:
+            self._drain(hold, request)
+        with self._steps.calling(hold.task):
+            return hold.take_due_rows()
 
     def close(self) -> None:
         while self._sources:
@@ -124,8 +122,8 @@ class TransactionJob(Job[Share]):
 
     # Frontiers
 
-    def _read_positions(self, share: WaitingShare) -> None:
-        assert share.frontiers is not None
+    def _read_positions(self, hold: WaitingHold) -> None:
+        assert hold.frontiers is not None
         for source in self._topology.connectors:
             if source.kind != "source" or source.name not in self._topology.transactions.ways:
                 continue
@@ -135,13 +133,13 @@ class TransactionJob(Job[Share]):
                 self._sources[source.name] = SourceProgress(
                     self._session_context.quick_admin, source
                 ).read()
-        share.frontiers.logs = {
+        hold.frontiers.logs = {
             topic: source.progress for topic, source in self._sources.items() if source.progress
         }
 
-    def _sample(self, share: WaitingShare) -> None:
+    def _sample(self, hold: WaitingHold) -> None:
         """Ask for the ends of the topics whose sources have come further."""
-        frontiers = share.frontiers
+        frontiers = hold.frontiers
         now_s = self._session_context.clock.monotonic_s()
         assert frontiers is not None
         followed: Collection[str] = ()
@@ -168,18 +166,18 @@ class TransactionJob(Job[Share]):
             Partition(topic, number) for number in range(self._session_context.topics.counts[topic])
         ]
 
-    def _warn_of_waits(self, share: WaitingShare) -> None:
+    def _warn_of_waits(self, hold: WaitingHold) -> None:
         now_s = self._session_context.clock.monotonic_s()
-        share.note_waits(now_s)
-        if share.wait and now_s >= self._next_warning_s:
+        hold.note_waits(now_s)
+        if hold.wait and now_s >= self._next_warning_s:
             self._next_warning_s = now_s + WARN_S
-            log.warning("%s: the views' task waits for %s", self._session_context.app, share.wait)
+            log.warning("%s: the views' task waits for %s", self._session_context.app, hold.wait)
 
     # Rebuilds
 
-    def _read_other_version(self, share: WaitingShare) -> None:
+    def _read_other_version(self, hold: WaitingHold) -> None:
         guard = self._session_context.guard
-        frontiers = share.frontiers
+        frontiers = hold.frontiers
         assert frontiers is not None
         role = guard.role
         versions = guard.versions
@@ -193,36 +191,36 @@ class TransactionJob(Job[Share]):
         self._other_version = commits.get((gather_topic(other), 0), TaskPosition()).transactions
         self._compared_request = role.drain_request
         if not role.is_live:
-            self._take_frontiers(share, self._other_version, commits)
+            self._take_frontiers(hold, self._other_version, commits)
 
     def _take_frontiers(
-        self, share: WaitingShare, live: TransactionWaits, commits: Mapping[Any, TaskPosition]
+        self, hold: WaitingHold, live: TransactionWaits, commits: Mapping[Any, TaskPosition]
     ) -> None:
         """The rows up to a frontier of the live version lie below the offsets that it has committed."""
-        assert share.frontiers is not None
+        assert hold.frontiers is not None
         for topic, position in live.frontiers.items():
-            if topic in self._sources and share.frontiers.is_new(topic, position):
+            if topic in self._sources and hold.frontiers.is_new(topic, position):
                 positions = [commits.get((topic, part.number)) for part in self._partitions(topic)]
                 ends = [commit.offset if commit else 0 for commit in positions]
-                share.frontiers.add_sample(topic, position, ends)
+                hold.frontiers.add_sample(topic, position, ends)
 
-    def _drain(self, share: WaitingShare, request: int) -> None:
+    def _drain(self, hold: WaitingHold, request: int) -> None:
         """Bring the views to where both versions have them at the switch."""
         guard = self._session_context.guard
-        frontiers = share.frontiers
+        frontiers = hold.frontiers
         assert frontiers is not None
         if self._compared_request != request or self._other_version is None:
             return
         if not guard.role.is_live:
-            share.advance(self._session_context.clock.monotonic_s())
+            hold.advance(self._session_context.clock.monotonic_s())
             if not frontiers.have_reached(self._other_version.frontiers):
                 return
-        if share.has_due_rows or not share.task.is_at_commit:
+        if hold.has_due_rows or not hold.task.is_at_commit:
             return
         kept: Collection[str] = frontiers.views.keys() & guard.versions.kept
         lost: Collection[str] = ()
         if guard.role.is_live:
             lost = frontiers.views.keys() - {*kept, *self._other_version.views}
-        share.release([*kept, *lost, *share.streams], exempt=lost)
-        share.drained_request = request
-        share.hold_handover(False)
+        hold.release([*kept, *lost, *hold.streams], exempt=lost)
+        hold.drained_request = request
+        hold.hold_handover(False)

@@ -1,8 +1,6 @@
 """Deletes the rows that the views' task has kept for a view that it lacks, once that view's state is deleted.
 
 See `Inbox` for why it keeps them. It looks once, when the task starts.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations
@@ -11,14 +9,14 @@ from collections.abc import Sequence
 
 from flowlog.client.topics import ids_differ
 from flowlog.streams.operators.gathering.inbox import Inbox
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
 
 from .job import IsOver, Job, Need
 
 
-class UnknownLoadsShare(Share):
+class UnknownLoadsHold(TaskHold):
     """The job's state in one task: its inbox, while that has unknown loads to look at."""
 
     inbox: Inbox | None = None
@@ -29,22 +27,22 @@ class UnknownLoadsShare(Share):
                 self.inbox = stage.operator
 
 
-class UnknownLoadsJob(Job[UnknownLoadsShare]):
+class UnknownLoadsJob(Job[UnknownLoadsHold]):
     """The job that asks the cluster whether the changelogs of the unknown loads still exist."""
 
     name = "the rows of removed views"
 
-    def join(self, task: Task, last: TaskPosition) -> UnknownLoadsShare:
-        return UnknownLoadsShare(task)
+    def join(self, task: Task, last: TaskPosition) -> UnknownLoadsHold:
+        return UnknownLoadsHold(task)
 
-    def poll(self, shares: Sequence[UnknownLoadsShare]) -> Sequence[UnknownLoadsShare]:
-        return [share for share in shares if share.inbox is not None]
+    def poll(self, holds: Sequence[UnknownLoadsHold]) -> Sequence[UnknownLoadsHold]:
+        return [hold for hold in holds if hold.inbox is not None]
 
-    def need(self, share: UnknownLoadsShare) -> Need:
+    def need(self, hold: UnknownLoadsHold) -> Need:
         return Need.TURN
 
-    def step(self, share: UnknownLoadsShare, is_over: IsOver) -> bool:
-        inbox = share.inbox
+    def step(self, hold: UnknownLoadsHold, is_over: IsOver) -> bool:
+        inbox = hold.inbox
         assert inbox is not None, "it was polled"
         with self._asking_cluster():
             topics = self._session_context.admin.describe_topics(
@@ -53,6 +51,6 @@ class UnknownLoadsJob(Job[UnknownLoadsShare]):
             for name, topic_id in list(inbox.unknown_loads):
                 if name not in topics or ids_differ(topic_id, topics[name].topic_id):
                     inbox.discard_unknown((name, topic_id))
-                    share.task.progress.needs_commit = True
-            share.inbox = None
-        return share.inbox is None
+                    hold.task.progress.needs_commit = True
+            hold.inbox = None
+        return hold.inbox is None

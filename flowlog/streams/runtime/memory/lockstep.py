@@ -257,7 +257,7 @@ class LockstepWorker:
             self._step(session, holds_commits=False)
             tasks = self.running().values()
             has_calls = any(task.state.is_waiting or task.calls.is_running for task in tasks)
-            is_in_change = any(task.shares.defers_commit for task in tasks)
+            is_in_change = any(task.holds.defers_commit for task in tasks)
             is_busy = has_calls or (is_in_change and session.scheduler.is_busy)
             if not is_busy and change_count == self.cluster.change_count:
                 return

@@ -38,7 +38,7 @@ from flowlog.streams.runtime.results.counters import TaskCounts
 from flowlog.streams.runtime.results.failures import REPORTED_CHARACTERS, excerpt
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.runtime.tasks.transaction_shares import WaitingShare
+from flowlog.streams.runtime.tasks.transaction_holds import WaitingHold
 from flowlog.streams.topology.graph.names import (
     HELD_SUFFIX,
     INBOX,
@@ -213,7 +213,7 @@ def _restoring(topology: Topology, job: RestoreJob) -> TaskReport:
 
 
 def _running(task: Task, counts: TaskCounts, now_s: float) -> TaskReport:
-    state: TaskStatus = "backfilling" if task.shares.is_filling else "running"
+    state: TaskStatus = "backfilling" if task.holds.is_filling else "running"
     reason, text = _wait_of(task)
     report = TaskReport(
         str(task.id),
@@ -236,9 +236,9 @@ def _running(task: Task, counts: TaskCounts, now_s: float) -> TaskReport:
 
 def _wait_of(task: Task) -> tuple[str, str]:
     """The reason, and its text."""
-    for share in task.shares.all:
-        if isinstance(share, WaitingShare) and share.wait:
-            return "source", share.wait
+    for hold in task.holds.all:
+        if isinstance(hold, WaitingHold) and hold.wait:
+            return "source", hold.wait
     if steps := [
         stage.node.name for stage in task.calls.stages if stage.is_waiting or stage.is_full
     ]:

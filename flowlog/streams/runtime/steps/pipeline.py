@@ -95,7 +95,7 @@ class Owner(Protocol):
         """The task's state, which knows the steps that wait for async calls."""
 
     @property
-    def shares(self) -> Holds: ...
+    def holds(self) -> Holds: ...
 
     def time_arguments(self, chain: OperatorChain, topic: str) -> Mapping[str, Any]:
         """What a chain needs to keep time. The topic is the one it reads; "" after a stage."""
@@ -131,7 +131,7 @@ class Pipeline:
         topology = task_context.topology
         self._task_context = task_context
         self.owner = owner
-        self._holds = owner.shares
+        self._holds = owner.holds
         self.sub_topology = sub_topology
         self.lifecycle = owner.lifecycle
         self.id = TaskId(sub_topology.number, partition)

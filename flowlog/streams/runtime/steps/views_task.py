@@ -69,7 +69,7 @@ class ViewsTask:
         self.unanswered: Collection[str] = ()
         """The views that have had no answer with whole transactions yet, as of the last commit."""
         self.has_change_in_memory = False
-        """Whether the next commit has the rest of a large change; see `DueShare`."""
+        """Whether the next commit has the rest of a large change; see `DueHold`."""
 
     def stores_for(self, node: Node, stores: Mapping[str, Store]) -> Mapping[str, Store]:
         """The task's stores as a step's operator sees them."""

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING
 from flowlog.streams.operators.windows.key_time_table import KeyTimeTable
 from flowlog.streams.runtime.steps.stages import OperatorStage
 
-from .shares import Share
+from .holds import TaskHold
 
 if TYPE_CHECKING:
     from .task import Task
 
 
-class KeyTimesShare(Share):
-    """The share of a task's tables that keep a time for each key."""
+class KeyTimesHold(TaskHold):
+    """The hold of a task's tables that keep a time for each key."""
 
     is_polled = True
 

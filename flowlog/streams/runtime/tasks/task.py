@@ -15,8 +15,8 @@ Two things decide what a task may do next:
 
 - Its `state` says where it is: running, waiting for async calls, in a flush, suspended or closed.
   `steps/lifecycle.py` draws the transitions.
-- Its `shares` say what jobs, async steps and gathered views hold back: its input, its time, its commits
-  or its queries. `shares.py` has that interface.
+- Its `holds` say what jobs, async steps and gathered views hold back: its input, its time, its commits
+  or its queries. `holds.py` has that interface.
 """
 
 from __future__ import annotations
@@ -49,10 +49,10 @@ from flowlog.streams.topology.upkeep.row_paths import compile_rows
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .first_rows import FirstRows
+from .holds import JoinJobs, TaskHolds
 from .input_buffers import open_inputs
-from .key_times import KeyTimesShare
-from .shares import JoinJobs, Shares
-from .step_shares import step_shares
+from .key_times import KeyTimesHold
+from .step_holds import step_holds
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
@@ -96,7 +96,7 @@ class Task:
         self.parts = [(topic, partition) for topic in topics]
         self.committed_offsets = dict(offsets)
         self.lifecycle = Lifecycle()
-        self.shares = Shares(self, join_jobs(self, position))
+        self.holds = TaskHolds(self, join_jobs(self, position))
         self.pipeline = Pipeline(
             task_context,
             sub_topology,
@@ -163,9 +163,9 @@ class Task:
         self.pipeline.bind()
         per_key = [stage for stage in self.pipeline.operator_stages if stage.node.time.is_per_key]
         self.key_times = (
-            KeyTimesShare(self, per_key, task_context.timing.arrival_s) if per_key else None
+            KeyTimesHold(self, per_key, task_context.timing.arrival_s) if per_key else None
         )
-        self.shares.start(step_shares(self, task_context))
+        self.holds.start(step_holds(self, task_context))
         self._first_rows = FirstRows(self.pipeline)
         """The rows that its tables must get before any input, such as an overall count of 0."""
         self.wall_timers = WallTimers(
@@ -193,7 +193,7 @@ class Task:
         """Whether one of its tables can be queried. Raises StateError if a rebuild leaves it out."""
         if any(node.has_store and node.name == table for node in self._topology.off):
             raise kept_table_queried(table)
-        return self.is_loaded and self.shares.has_answer(table)
+        return self.is_loaded and self.holds.has_answer(table)
 
     def last_answer_of(self, table: str) -> StoreSnapshot | None:
         """A view's table as it was before a change that takes several commits; None at other times."""
@@ -205,7 +205,7 @@ class Task:
         """Buffer fetched messages, except those that it has received before."""
         if messages := self.progress.inputs[topic].only_new(messages):
             self._placement_check.sample(topic, self.partition, messages)
-            self.progress.add(topic, self.shares.receive(topic, messages), now_s)
+            self.progress.add(topic, self.holds.receive(topic, messages), now_s)
 
     def note_end(self, topic: str, end_offset: int) -> None:
         """Record that a topic is fetched to its current end offset, markers included."""
@@ -225,7 +225,7 @@ class Task:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
-        if not self.shares.takes_input:
+        if not self.holds.takes_input:
             return 0
         self.pipeline.writer.failures.end_replay()
         if fired := self.wall_timers.fire(limit):
@@ -239,7 +239,7 @@ class Task:
             self.pipeline.process_stages()
         elif count and len(self.inputs.topics) > 1 and not self.calls.stages:
             # Where the times of two topics alternate, a turn has a single message.
-            while count < limit and not self.shares.holds_input and not self.wall_timers.may_be_due:
+            while count < limit and not self.holds.holds_input and not self.wall_timers.may_be_due:
                 if not (more := self._take_turn(limit - count)):
                     break
                 count += more
@@ -275,7 +275,7 @@ class Task:
     def close_idle_windows(self, tables: Sequence[str]) -> None:
         """Move stream time to where the open windows of these tables are closed."""
         for step in self.sub_topology.stages:
-            if step.node.name in tables and not self.shares.held_times:
+            if step.node.name in tables and not self.holds.held_times:
                 time_ms = self.pipeline.held_until_ms(step.node)
                 if time_ms is not None and self.times.may_close(step.node, time_ms):
                     self._close_at(step.node, time_ms + (step.delay_ms or 0))
@@ -306,8 +306,8 @@ class Task:
 
     @property
     def can_commit(self) -> bool:
-        """Whether there is anything to commit, and neither async calls nor a share put that off."""
-        return self.is_dirty and not (self.state.is_waiting or self.shares.defers_commit)
+        """Whether there is anything to commit, and neither async calls nor a hold put that off."""
+        return self.is_dirty and not (self.state.is_waiting or self.holds.defers_commit)
 
     @property
     def needs_partition_counts(self) -> bool:
@@ -320,17 +320,17 @@ class Task:
     @property
     def awaits_commit(self) -> bool:
         """Whether it has work that goes on after a commit, and no sooner."""
-        shares = self.shares
-        if self.state.owes_commit and not shares.holds_commit:
+        holds = self.holds
+        if self.state.owes_commit and not holds.holds_commit:
             return True
-        return shares.awaits_commit and not shares.holds_input
+        return holds.awaits_commit and not holds.holds_input
 
     @property
     def _owes_first_rows(self) -> bool:
         if not self._first_rows:
             return False
         # No answer of a gathered view may lack them. Its first commit comes before any job's step.
-        return self.pipeline.may_run if self.pipeline.views else not self.shares.holds_input
+        return self.pipeline.may_run if self.pipeline.views else not self.holds.holds_input
 
     @property
     def is_at_commit(self) -> bool:
@@ -340,7 +340,7 @@ class Task:
     @property
     def has_committed_all(self) -> bool:
         """Whether it `is_at_commit`, and neither a call nor a job owes it records."""
-        return self.is_at_commit and not self.shares.owes_records
+        return self.is_at_commit and not self.holds.owes_records
 
     def flush(self, joint_watermarks: JointWatermarks | None = None) -> bool:
         """Encode what changed: changelog rows, updates and watermarks go to the outputs.
@@ -370,7 +370,7 @@ class Task:
             self._first_rows.add()
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
-        self.shares.flush()
+        self.holds.flush()
         self.outputs.end_commit_batch()
         self.progress.write_watermarks(joint_watermarks)
         return True
@@ -407,7 +407,7 @@ class Task:
             else (),
             **self.pipeline.step_times.position_fields(),
             **self.progress.position_fields(),
-            **self.shares.position_fields(),
+            **self.holds.position_fields(),
         )
         return self._stamp.apply(position)
 
@@ -416,7 +416,7 @@ class Task:
         self.pipeline.written(self._inputs_read(), self._stamp.number)
         self.committed_position = position  # First, because queries read the offsets first.
         self.committed_offsets = dict(self.next_offsets)
-        self.shares.written()
+        self.holds.written()
         self._stamp.number += 1
         self.progress.written(position, now_s)
         self.is_loaded = self.is_loaded or not self.inputs.is_loading

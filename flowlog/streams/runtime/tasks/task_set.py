@@ -30,7 +30,7 @@ from flowlog.streams.topology.topology import TaskId
 from flowlog.streams.topology.upkeep.indexers import indexers_of
 
 from .copartitioning import PlacementCheck
-from .shares import JoinJobs
+from .holds import JoinJobs
 from .state_check import Start, StateCheck
 from .task import Task
 

@@ -9,7 +9,7 @@ import pytest
 import flowlog as fl
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
-from flowlog.streams.runtime.jobs.due_results import DueShare
+from flowlog.streams.runtime.jobs.due_results import DueHold
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.runtime.jobs.small_steps import small_steps
@@ -61,7 +61,7 @@ def window_input():
 
 def owing(simulation):
     tasks = (task for one in simulation.sessions() for task in one.tasks.running.values())
-    return [(task, task.shares.of(DueShare)) for task in tasks if task.shares.of(DueShare).stages]
+    return [(task, task.holds.of(DueHold)) for task in tasks if task.holds.of(DueHold).stages]
 
 
 def run(app, batches, *, kills=False):
@@ -70,8 +70,8 @@ def run(app, batches, *, kills=False):
 
     def dies_at(point):
         progress = [
-            (share.position_fields()["due"], task.next_offsets.get("in"))
-            for task, share in owing(simulation)
+            (hold.position_fields()["due"], task.next_offsets.get("in"))
+            for task, hold in owing(simulation)
         ]
         is_new = progress and point in ("offsets", "committed") and len(deaths) < 30
         if is_new := is_new and (death := repr((point, progress))) not in deaths:

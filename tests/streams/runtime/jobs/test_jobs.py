@@ -13,8 +13,8 @@ from flowlog.streams.control.logs.resync import request_resyncs
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.query import Query
-from flowlog.streams.runtime.jobs.layouts import LayoutShare
-from flowlog.streams.runtime.jobs.replay import ReplayShare
+from flowlog.streams.runtime.jobs.layouts import LayoutHold
+from flowlog.streams.runtime.jobs.replay import ReplayHold
 from flowlog.streams.runtime.jobs.scheduler import Scheduler
 from flowlog.streams.runtime.jobs.table import JOBS
 from flowlog.streams.runtime.memory.disk import Disk
@@ -217,7 +217,7 @@ class Story:
             return False  # A store that is restored gets its index on the way.
         tasks = [task for one in self.simulation.sessions() for task in one.tasks.running.values()]
         progress = sorted(map(progress_of, tasks))
-        replayed = sum(len(task.shares.of(ReplayShare).due) for task in tasks)
+        replayed = sum(len(task.holds.of(ReplayHold).due) for task in tasks)
         death = point, *progress, replayed
         if point not in ("offsets", "committed") or death in self.deaths:
             return False
@@ -228,12 +228,12 @@ class Story:
 
 def progress_of(task):
     """Without the offsets in repartition topics, which grow by the watermarks of each new worker."""
-    fields = task.shares.position_fields()
+    fields = task.holds.position_fields()
     fields["backfills"] = [
         one if one.topic in task.external_topics else one.end_offset == END_UNKNOWN
         for one in fields["backfills"]
     ]
-    if task.shares.of(LayoutShare).holds_steps:
+    if task.holds.of(LayoutHold).holds_steps:
         fields["rows"] = list(task.stores["hops"].scan(b"", None))
     return repr((task.id, [task.next_offsets.get(one) for one in task.external_topics], fields))
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace as changed
 import flowlog as fl
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.runtime.jobs.job import Need
-from flowlog.streams.runtime.jobs.replay import READ_S, ReplayJob, ReplayShare
+from flowlog.streams.runtime.jobs.replay import READ_S, ReplayHold, ReplayJob
 from flowlog.streams.runtime.jobs.replayer import place_of
 from flowlog.streams.stored.dead_letters import INPUT_HEADER, SinkRecord
 from flowlog.streams.stored.failures import record_of
@@ -45,8 +45,8 @@ class Failing:
         more(app, checked, numbers)
         self.run = run = start(app, FIRST, SECOND)
         run.step({FIRST: 3}, after_s=1)
-        self.job, self.share = job_of(run, ReplayJob), run.task.shares.of(ReplayShare)
-        self.shares = [task.shares.of(ReplayShare) for task in run.tasks.values()]
+        self.job, self.hold = job_of(run, ReplayJob), run.task.holds.of(ReplayHold)
+        self.holds = [task.holds.of(ReplayHold) for task in run.tasks.values()]
         self.store = AppLetters(run.session.context.admin, "app", None)
         self.letters, self.is_broken = self.store.read(), False
 
@@ -54,14 +54,14 @@ class Failing:
         self.store.ask(letters, "waiting")
         self.job.catch_up(list(self.run.cluster.topics))
 
-    def due(self, shares=None):
-        found = self.job.poll(self.shares if shares is None else shares)
+    def due(self, holds=None):
+        found = self.job.poll(self.holds if holds is None else holds)
         return {one.task.partition: [name for name, _, _ in one.due] for one in found}
 
     def outcome(self, letter):
         self.ask(letter)
-        for share in self.job.poll(self.shares):
-            self.job.step(share, never)
+        for hold in self.job.poll(self.holds):
+            self.job.step(hold, never)
         self.run.session.committer.commit()
         [found] = self.store.outcomes([letter])
         return found.state, found.note
@@ -79,13 +79,13 @@ def early(letter):
 
 def test_a_task_replays_its_letters_in_steps_and_each_once(start):
     app = Failing(start)
-    assert app.job.poll(app.shares) == ()
+    assert app.job.poll(app.holds) == ()
     app.ask(*app.letters)
     names = [one.identity for one in app.letters]
-    assert (app.due(), app.job.need(app.share)) == ({0: names}, Need.TURN)
-    assert (app.job.step(app.share, always), app.run.task.is_dirty) == (True, True)
+    assert (app.due(), app.job.need(app.hold)) == ({0: names}, Need.TURN)
+    assert (app.job.step(app.hold, always), app.run.task.is_dirty) == (True, True)
     assert app.due() == {0: names[1:]}
-    app.job.step(app.share, never)
+    app.job.step(app.hold, never)
     assert (app.due(), app.calls) == ({}, [1, 1, 1])
 
 
@@ -94,7 +94,7 @@ def test_a_step_ends_when_its_task_has_to_wait(start):
     app.ask(*app.letters)
     app.due()
     app.run.task.lifecycle.miss_commit()
-    app.job.step(app.share, never)
+    app.job.step(app.hold, never)
     assert app.calls == [1]
 
 
@@ -103,7 +103,7 @@ def test_a_task_that_is_not_loaded_or_has_no_offset_replays_nothing(start):
     app.ask(*app.letters)
     app.run.task.is_loaded = False
     app.run.task.next_offsets.clear()
-    assert (app.due(), app.job.need(app.share)) == ({}, None)
+    assert (app.due(), app.job.need(app.hold)) == ({}, None)
 
 
 @pytest.mark.parametrize("role", [{"is_live": False}, {"drain_request": 3}])
@@ -167,7 +167,7 @@ def test_a_refused_letter_is_tried_again_only_when_it_is_asked_for_again(start):
     letter = app.letters[0].with_fields(step="gone")
     app.ask(letter)
     app.due()
-    app.job.step(app.share, never)
+    app.job.step(app.hold, never)
     assert app.due() == {}
     app.run.session.committer.commit()
     app.ask(letter)
@@ -354,7 +354,7 @@ def test_an_early_letter_gets_its_time_from_its_value(start, step, value, note, 
     run = start(app, FIRST)
     run.cluster.create_topic(replay_topic("app"), 1)
     letter = early(make_letter(step, value=value))
-    state = run.task.shares.of(ReplayShare).replayer.run(letter, 0, 0)
+    state = run.task.holds.of(ReplayHold).replayer.run(letter, 0, 0)
     run.session.committer.commit(released=list(run.tasks))
     assert (state, note in caplog.text) == ("refused" if note else "replayed", True)
     assert [one.timestamp()[1] for one in run.cluster.read("out")] == [7] * (not note)
@@ -363,7 +363,7 @@ def test_an_early_letter_gets_its_time_from_its_value(start, step, value, note, 
 def test_a_row_that_a_tables_topic_could_not_decode_is_not_replayed(start):
     app = fl.App("app", on_error=fl.dlq())
     app.table("in", key=str, value=int)
-    replayer = start(app, FIRST).task.shares.of(ReplayShare).replayer
+    replayer = start(app, FIRST).task.holds.of(ReplayHold).replayer
     assert replayer.run(make_letter("in"), 0, 0) == "refused"
 
 
@@ -373,6 +373,6 @@ def test_an_early_letter_is_not_replayed_by_a_later_version(start, caplog):
     @app.stream(app.topic("in", value=int))
     def checked(number: int) -> None: ...
 
-    replayer = start(app, FIRST, versions=Versions(live=2)).task.shares.of(ReplayShare).replayer
+    replayer = start(app, FIRST, versions=Versions(live=2)).task.holds.of(ReplayHold).replayer
     assert replayer.run(early(make_letter()), 0, 0) == "refused"
     assert "which version" in caplog.text

@@ -12,10 +12,10 @@ from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.control.logs.resync import request_resyncs
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.jobs import scans
-from flowlog.streams.runtime.jobs.erasure import ErasureJob, ErasureShare
+from flowlog.streams.runtime.jobs.erasure import ErasureHold, ErasureJob
 from flowlog.streams.runtime.jobs.job import Need
 from flowlog.streams.runtime.jobs.migration import MigrationJob
-from flowlog.streams.runtime.jobs.resync import ResyncJob, ResyncShare
+from flowlog.streams.runtime.jobs.resync import ResyncHold, ResyncJob
 from flowlog.streams.runtime.memory.disk import DiskStore
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.stored.changelog import INPUTS_KEY
@@ -70,7 +70,7 @@ def erasure(key, number, **options):
 class Erasing:
     def __init__(self, run, *entries):
         self.run, self.job = run, job_of(run, ErasureJob)
-        self.share = run.task.shares.of(ErasureShare)
+        self.hold = run.task.holds.of(ErasureHold)
         self.log = ErasureLog(run.session.context.admin, "app")
         self.append(*entries)
 
@@ -81,11 +81,11 @@ class Erasing:
 
     def poll(self):
         next_pass(self.run)
-        return self.job.poll([self.share])
+        return self.job.poll([self.hold])
 
     def step(self):
-        assert (self.poll(), self.job.need(self.share)) == ([self.share], Need.COMMIT)
-        assert self.job.step(self.share, never) is True
+        assert (self.poll(), self.job.need(self.hold)) == ([self.hold], Need.COMMIT)
+        assert self.job.step(self.hold, never) is True
         return sent(self.run)
 
     def second_task(self, number, has_paused=False):
@@ -95,18 +95,18 @@ class Erasing:
 
 def test_a_task_deletes_goes_on_pauses_with_the_others_and_goes_on_after_the_cut(start):
     erasing = Erasing(with_rows(start))
-    shares, job, share = erasing.run.task.shares, erasing.job, erasing.share
-    assert (erasing.poll(), job.need(share)) == ((), None)
+    holds, job, hold = erasing.run.task.holds, erasing.job, erasing.hold
+    assert (erasing.poll(), job.need(hold)) == ((), None)
     erasing.append(erasure(b"a", 5))
     assert erasing.step() == [(b"a", None)]
-    assert (erasing.poll(), job.need(share)) == ([share], None)
-    assert (shares.holds_input, shares.holds_time) == (False, False)
+    assert (erasing.poll(), job.need(hold)) == ([hold], None)
+    assert (holds.holds_input, holds.holds_time) == (False, False)
     erasing.second_task(5)
     assert erasing.step() == []
     erasing.poll()
-    assert (shares.holds_input, job.need(share), erasing.log.read().cuts) == (True, None, [])
+    assert (holds.holds_input, job.need(hold), erasing.log.read().cuts) == (True, None, [])
     erasing.second_task(5, has_paused=True)
-    assert (erasing.poll(), shares.holds_input) == ([], False)
+    assert (erasing.poll(), holds.holds_input) == ([], False)
     [cut] = erasing.log.read().cuts
     assert {topic: ends for topic, (_, ends) in cut.ends.items()} == {"in": (3, 7)}
 
@@ -121,9 +121,9 @@ def test_erasures_are_taken_one_after_the_other(start):
 def test_a_version_deletes_only_what_was_erased_while_it_did_not_run(start):
     entries = erasure(b"a", 5, others=("app",)), erasure(b"b", 6), erasure(b"c", 7, others=("app",))
     erasing = Erasing(with_rows(start), *entries, *(ErasureCut(n, 0, {}) for n in (5, 6, 7)))
-    erasing.share.progress = ErasureProgress(5, has_paused=True)
+    erasing.hold.progress = ErasureProgress(5, has_paused=True)
     assert erasing.step() == [(b"c", None)]
-    assert erasing.share.progress == ErasureProgress(7, has_paused=True)
+    assert erasing.hold.progress == ErasureProgress(7, has_paused=True)
 
 
 def test_a_version_that_is_being_built_waits_for_the_cut(start, monkeypatch):
@@ -131,7 +131,7 @@ def test_a_version_that_is_being_built_waits_for_the_cut(start, monkeypatch):
     set_role(erasing.run, monkeypatch, is_live=False)
     asked = spy(erasing.run.session.context.quick_admin, "positions")
     erasing.poll()
-    assert (erasing.share.holds_input, erasing.job.need(erasing.share)) == (True, None)
+    assert (erasing.hold.holds_input, erasing.job.need(erasing.hold)) == (True, None)
     asked.assert_not_called()
 
 
@@ -140,24 +140,24 @@ def test_the_other_tasks_are_looked_at_only_now_and_then(start):
     asked = spy(erasing.run.session.context.quick_admin, "positions")
     erasing.poll()
     erasing.job._barriers.begin_pass()
-    erasing.job.poll([erasing.share])
+    erasing.job.poll([erasing.hold])
     assert asked.call_count == 1
 
 
 def test_an_erasure_that_a_commit_names_is_looked_up_at_once(start):
     erasing = Erasing(with_rows(start))
     erasing.log.append(erasure(b"a", 5))
-    erasing.share.progress = ErasureProgress(5)
-    erasing.job.poll([erasing.share])
-    assert erasing.share.goal == ErasureProgress(5)
+    erasing.hold.progress = ErasureProgress(5)
+    erasing.job.poll([erasing.hold])
+    assert erasing.hold.goal == ErasureProgress(5)
 
 
 def test_a_task_waits_while_the_erasure_of_its_commit_cannot_be_read(start):
     erasing = Erasing(with_rows(start))
-    share = erasing.job.join(erasing.run.task, TaskPosition(erasure=ErasureProgress(5)))
-    assert share.holds_input
+    hold = erasing.job.join(erasing.run.task, TaskPosition(erasure=ErasureProgress(5)))
+    assert hold.holds_input
     erasing.run.session.context.admin.describe_topics = away
-    assert (erasing.job.poll([share, erasing.share]), share.holds_input) == ([share], True)
+    assert (erasing.job.poll([hold, erasing.hold]), hold.holds_input) == ([hold], True)
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
@@ -168,22 +168,22 @@ def test_a_log_that_lacks_an_erasure_stops_the_worker(start, is_replaced):
         erasing.run.cluster.delete_topic(erasing.log.part.topic)
         erasing.append(erasure(b"b", 6))
     else:
-        erasing.share.progress = ErasureProgress(6)
+        erasing.hold.progress = ErasureProgress(6)
     with pytest.raises(StateError, match="lacks an erasure"):
         erasing.poll()
 
 
 def test_time_stands_still_while_the_rows_of_a_key_are_searched(start):
     erasing = Erasing(with_rows(start, window=fl.tumbling(10)), erasure(b"c", 5))
-    job, share, shares = erasing.job, erasing.share, erasing.run.task.shares
+    job, hold, holds = erasing.job, erasing.hold, erasing.run.task.holds
     erasing.poll()
     for _ in range(3):
-        assert job.step(share, always) is True
-        assert (shares.holds_input, shares.holds_time, share.progress.number) == (True, True, 0)
+        assert job.step(hold, always) is True
+        assert (holds.holds_input, holds.holds_time, hold.progress.number) == (True, True, 0)
         erasing.poll()
     assert erasing.step() == [(b"c", None)]
     erasing.poll()
-    assert (shares.holds_input, shares.holds_time) == (False, False)
+    assert (holds.holds_input, holds.holds_time) == (False, False)
 
 
 def test_a_task_without_an_offset_takes_the_end_of_its_input_to_commit_an_erasure(start):
@@ -192,9 +192,9 @@ def test_a_task_without_an_offset_takes_the_end_of_its_input_to_commit_an_erasur
     erasing.poll()
     task.next_offsets.clear()
     working, admin.stable_offsets = admin.stable_offsets, away
-    assert (erasing.job.step(erasing.share, never), erasing.share.progress.number) == (False, 0)
+    assert (erasing.job.step(erasing.hold, never), erasing.hold.progress.number) == (False, 0)
     admin.stable_offsets = working
-    assert (erasing.job.step(erasing.share, never), task.next_offsets) == (True, {"in": 3})
+    assert (erasing.job.step(erasing.hold, never), task.next_offsets) == (True, {"in": 3})
 
 
 def test_a_task_without_an_offset_skips_no_record_that_it_has_fetched(start):
@@ -204,7 +204,7 @@ def test_a_task_without_an_offset_skips_no_record_that_it_has_fetched(start):
     run.task.next_offsets.clear()
     run.write(FIRST, 2)
     run.task.add("in", run.cluster.log(*FIRST).read(3)[0])
-    erasing.job.step(erasing.share, never)
+    erasing.job.step(erasing.hold, never)
     assert run.task.next_offsets == {"in": 3}
 
 
@@ -221,7 +221,7 @@ def test_an_erasure_job_closes_its_log(start):
 class Resyncing:
     def __init__(self, run, request, earlier=None):
         self.run, self.job = run, job_of(run, ResyncJob)
-        self.share = run.task.shares.of(ResyncShare)
+        self.hold = run.task.holds.of(ResyncHold)
         if earlier is not None:
             run.cluster.create_topic("old", 4)
             for partition, *row in earlier:
@@ -231,11 +231,11 @@ class Resyncing:
 
     def need(self):
         next_pass(self.run)
-        return self.job.poll([self.share]) and self.job.need(self.share)
+        return self.job.poll([self.hold]) and self.job.need(self.hold)
 
     def step(self, need, is_over=never):
         assert self.need() is need
-        assert self.job.step(self.share, is_over) is True
+        assert self.job.step(self.hold, is_over) is True
         return sent(self.run)
 
     def let_the_other_task_finish(self):
@@ -256,7 +256,7 @@ def test_a_resync_writes_the_rows_in_batches_to_the_topics_that_it_names(start, 
 
 def test_a_resync_goes_on_from_the_key_in_the_commit(start):
     resync = Resyncing(with_rows(start), Resync("seen"))
-    resync.share.progress = ResyncProgress(resync.request.number, ResyncStep.WRITING, b"c")
+    resync.hold.progress = ResyncProgress(resync.request.number, ResyncStep.WRITING, b"c")
     resync.step(Need.NOTHING)
     assert resync.step(Need.COMMIT) == [(b"c", b"1")]
 
@@ -289,7 +289,7 @@ def test_a_resync_waits_for_a_table_that_is_complete_and_for_an_offset(start):
     resync.run.task.is_loaded = False
     assert resync.need() is None
     resync.run.task.next_offsets.clear()
-    assert (resync.need(), resync.job.need(resync.share)) == ([], None)
+    assert (resync.need(), resync.job.need(resync.hold)) == ([], None)
 
 
 def test_a_task_leaves_the_resync_of_another_table_alone(start):
@@ -335,7 +335,7 @@ def test_the_earlier_table_is_loaded_in_steps_and_waits_for_records(start):
     resync.step(Need.NOTHING)
     for _ in range(3):
         resync.step(Need.NOTHING, always)
-    assert [resync.job.step(resync.share, never) for _ in range(2)] == [False, False]
+    assert [resync.job.step(resync.hold, never) for _ in range(2)] == [False, False]
     end(is_aborted=True)
     resync.step(Need.NOTHING)
     assert resync.need() is Need.COMMIT
@@ -344,12 +344,12 @@ def test_the_earlier_table_is_loaded_in_steps_and_waits_for_records(start):
 def test_a_correction_waits_while_the_cluster_is_away(start):
     resync = correcting(start)
     resync.run.session.context.admin.offset_ranges = away
-    assert (resync.need(), resync.job.step(resync.share, never)) == (Need.NOTHING, False)
+    assert (resync.need(), resync.job.step(resync.hold, never)) == (Need.NOTHING, False)
 
 
 def test_without_its_earlier_table_a_correction_starts_over_and_writes_all_rows(start, caplog):
     resync = Resyncing(with_rows(start), Resync("seen", earlier=EarlierTable("old", "keyed")))
-    resync.share.progress = ResyncProgress(resync.request.number, ResyncStep.WRITING, b"c")
+    resync.hold.progress = ResyncProgress(resync.request.number, ResyncStep.WRITING, b"c")
     resync.step(Need.NOTHING)
     assert (len(resync.step(Need.COMMIT)), "old is deleted" in caplog.text) == (3, True)
 
@@ -425,41 +425,41 @@ def walking(start, *walks):
     job, (out, copy) = job_of(run, MigrationJob), run.task.sub_topology.stores[0].children
     targets = {"out": (target_name(out),), "copy": (target_name(copy),)}
     walks = [RowWalk("seen", targets=targets[x]) if isinstance(x, str) else x for x in walks]
-    share = job.join(run.task, TaskPosition(walks=tuple(walks)))
-    share.start()
-    return run, job, share
+    hold = job.join(run.task, TaskPosition(walks=tuple(walks)))
+    hold.start()
+    return run, job, hold
 
 
 def test_walks_pass_on_each_row_once_and_hold_the_task_until_their_commit(start, monkeypatch):
     monkeypatch.setattr(scans, "BATCH_ROWS", 2)
-    run, job, share = walking(start, "out", "copy")
+    run, job, hold = walking(start, "out", "copy")
     for topic, count in ("out", 2), ("out", 1), ("copy", 2), ("copy", 1):
-        share.written()
-        assert (share.holds_input, share.holds_time, share.is_filling) == (True, True, True)
-        assert (job.poll([share]), job.need(share)) == ([share], Need.COMMIT)
-        assert job.step(share, never) is True
+        hold.written()
+        assert (hold.holds_input, hold.holds_time, hold.is_filling) == (True, True, True)
+        assert (job.poll([hold]), job.need(hold)) == ([hold], Need.COMMIT)
+        assert job.step(hold, never) is True
         assert len(sent(run, topic)) == count
         if count == 2:
-            assert share.position_fields()["walks"][0].cursor == RowCursor(b"b", 1)
-    assert (job.poll([share]), job.need(share), share.is_filling) == ([share], None, False)
-    share.written()
-    assert (job.poll([share]), share.holds_time, share.holds_steps) == ([], False, False)
+            assert hold.position_fields()["walks"][0].cursor == RowCursor(b"b", 1)
+    assert (job.poll([hold]), job.need(hold), hold.is_filling) == ([hold], None, False)
+    hold.written()
+    assert (job.poll([hold]), hold.holds_time, hold.holds_steps) == ([], False, False)
 
 
 def test_the_walks_of_removed_tables_and_steps_are_forgotten(start):
-    _, _, share = walking(start, RowWalk("gone", "m"), RowWalk("seen", targets=("gone",)))
-    assert (share.pending, share.holds_input) == ([], False)
+    _, _, hold = walking(start, RowWalk("gone", "m"), RowWalk("seen", targets=("gone",)))
+    assert (hold.pending, hold.holds_input) == ([], False)
 
 
 def test_a_migration_keeps_its_table_from_queries_and_waits_for_the_cluster(start):
-    run, job, share = walking(start, RowWalk("seen", "m"))
-    assert (share.incomplete, share.holds_steps) == ({"seen"}, True)
+    run, job, hold = walking(start, RowWalk("seen", "m"))
+    assert (hold.incomplete, hold.holds_steps) == ({"seen"}, True)
     admin = run.session.context.quick_admin
     working, admin.positions = admin.positions, away
     next_pass(run)
-    assert job.need(share) is None
+    assert job.need(hold) is None
     admin.positions = working
-    assert job.need(share) is Need.COMMIT
+    assert job.need(hold) is Need.COMMIT
 
 
 @pytest.mark.parametrize("kind", ["topic", "fold", "foreign key"])
@@ -517,14 +517,14 @@ def test_a_migration_converts_each_row_once_and_names_the_row_that_fails(start, 
     store, [node] = run.task.stores["spent"], run.task.sub_topology.stores
     rows = [(b"k%d" % n, pack_value(n, b'{"euros":%d}' % n)) for n in range(1, 5)]
     store.write(rows, store.position())
-    share = job_of(run, MigrationJob).join(
+    hold = job_of(run, MigrationJob).join(
         run.task, TaskPosition(walks=(RowWalk("spent", node.migrations[0].id),))
     )
-    run.task.shares.all += (share,)
-    share.start()
-    while share.pending:
+    run.task.holds.all += (hold,)
+    hold.start()
+    while hold.pending:
         try:
-            share.advance(is_over)
+            hold.advance(is_over)
         except StateError as error:
             is_broken = not str(error).endswith("at key 'k3': ValueError: three")
             if is_broken:
@@ -541,17 +541,17 @@ def test_a_migration_converts_each_row_once_and_names_the_row_that_fails(start, 
 def test_a_search_ends_when_its_erasure_needs_nothing_more_of_the_task(start):
     erasing = Erasing(with_rows(start, window=fl.tumbling(10)), erasure(b"c", 5))
     erasing.poll()
-    erasing.job.step(erasing.share, always)
+    erasing.job.step(erasing.hold, always)
     erasing.run.task.committed_position = TaskPosition(erasure=ErasureProgress(5))
     erasing.poll()
-    assert not erasing.run.task.shares.holds_time
+    assert not erasing.run.task.holds.holds_time
 
 
 def test_a_search_begins_again_when_it_is_for_other_keys(start):
     entries = erasure(b"a", 5, others=("app",)), erasure(b"c", 6)
     erasing = Erasing(with_rows(start, window=fl.tumbling(10)), *entries)
     erasing.poll()
-    erasing.job.step(erasing.share, always)
+    erasing.job.step(erasing.hold, always)
     erasing.append(ErasureCut(5, 0, {}))
     assert erasing.step() == [(b"a", None), (b"c", None)]
 
@@ -633,4 +633,4 @@ def test_a_poll_finds_a_new_erasure(start):
     erasing = Erasing(with_rows(start))
     erasing.log.append(erasure(b"a", 5))
     erasing.run.now_s += LOOK_S
-    assert erasing.poll() == [erasing.share]
+    assert erasing.poll() == [erasing.hold]

@@ -11,10 +11,10 @@ from flowlog.streams.runtime.jobs.erasure import ErasureJob
 from flowlog.streams.runtime.jobs.job import Job, Need
 from flowlog.streams.runtime.jobs.table import JOBS
 from flowlog.streams.runtime.tasks import task
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 
 
-class Audit(Share):
+class Audit(TaskHold):
     """Reads a table row by row, and holds the input and the queries until it has read all."""
 
     def __init__(self, task):
@@ -29,21 +29,21 @@ def audit_job(seen):
         def join(self, task, last):
             return Audit(task)
 
-        def poll(self, shares):
-            return [one for one in shares if one.holds_input]
+        def poll(self, holds):
+            return [one for one in holds if one.holds_input]
 
-        def need(self, share):
+        def need(self, hold):
             return Need.COMMIT
 
-        def step(self, share, is_over):
-            assert share.task.is_at_commit
-            assert not share.task.serves("counts")
-            for key, _ in share.task.stores["counts"].scan(share.next_key, None):
+        def step(self, hold, is_over):
+            assert hold.task.is_at_commit
+            assert not hold.task.serves("counts")
+            for key, _ in hold.task.stores["counts"].scan(hold.next_key, None):
                 seen.append(key.decode())
-                share.next_key = key + b"\0"
+                hold.next_key = key + b"\0"
                 return True
-            share.holds_input, share.incomplete = False, frozenset()
-            share.task.shares.refresh()
+            hold.holds_input, hold.incomplete = False, frozenset()
+            hold.task.holds.refresh()
             return True
 
     return AuditJob

@@ -29,23 +29,23 @@ def tools():
 
 
 class Chore(Job):
-    """Its shares say what they need, what a step returns, and how long that takes."""
+    """Its holds say what they need, what a step returns, and how long that takes."""
 
     name = "a chore"
 
     def join(self, task, last):
         raise NotImplementedError
 
-    def poll(self, shares):
-        return [one for one in shares if one.is_pending]
+    def poll(self, holds):
+        return [one for one in holds if one.is_pending]
 
-    def need(self, share):
-        return share.need
+    def need(self, hold):
+        return hold.need
 
-    def step(self, share, is_over):
-        share.events.append("step")
-        self._session_context.clock.advance(share.duration_s)
-        return share.works
+    def step(self, hold, is_over):
+        hold.events.append("step")
+        self._session_context.clock.advance(hold.duration_s)
+        return hold.works
 
 
 class Earlier(Chore):
@@ -61,11 +61,11 @@ class Workshop:
     def add(self, need, *, works=True, duration_s=0, is_free=True, may_go_on=True, **state):
         task = Mock(**{"state": RUNNING, "is_at_commit": True, **state})
         own = {"task": task, "events": self.events, "need": need, "duration_s": duration_s}
-        task.shares.all = [
+        task.holds.all = [
             Mock(is_pending=is_pending, holds_input=False, works=works, **own)
             for is_pending in (False, True)
         ]
-        task.shares.holds_commit = not may_go_on
+        task.holds.holds_commit = not may_go_on
         self.tasks.append(task)
         self.free += [task] * is_free
         return task
@@ -123,14 +123,14 @@ def test_one_task_that_needs_a_commit_gets_it():
 
 def test_a_job_waits_for_an_earlier_one_that_a_commit_has_given_work():
     shop = Workshop()
-    earlier = shop.add(Need.COMMIT, **DIRTY).shares.all[0]
+    earlier = shop.add(Need.COMMIT, **DIRTY).holds.all[0]
     shop.on_commit = lambda: setattr(earlier, "holds_input", True)
     assert (shop.run(), shop.run()) == ("commit", "")
 
 
 def test_the_worker_is_busy_if_any_job_has_worked():
     shop = Workshop()
-    earlier = shop.add(Need.NOTHING, works=False).shares.all[0]
+    earlier = shop.add(Need.NOTHING, works=False).holds.all[0]
     earlier.is_pending = earlier.works = True
     assert (shop.run(), shop.scheduler.is_busy) == ("step step", True)
 
@@ -198,13 +198,13 @@ def test_an_index_is_built_while_any_of_a_tasks_indexes_is_due():
     job = IndexJob(tools())
     keepers = [Mock(is_due=Mock(return_value=is_due)) for is_due in (False, True)]
 
-    def share(*indexes):
+    def hold(*indexes):
         stores = {n: SimpleNamespace(indexes=one) for n, one in enumerate(indexes)}
         return job.join(Mock(stores=stores), TaskPosition())
 
-    shares = [share(None), share(keepers[0]), share(None, *keepers)]
-    assert job.poll(shares) == shares[2:]
-    assert (job.need(shares[2]), job.step(shares[2], never)) == (Need.NOTHING, True)
+    holds = [hold(None), hold(keepers[0]), hold(None, *keepers)]
+    assert job.poll(holds) == holds[2:]
+    assert (job.need(holds[2]), job.step(holds[2], never)) == (Need.NOTHING, True)
     assert [one.build.call_count for one in keepers] == [1, 1]
 
 
@@ -215,26 +215,26 @@ def test_an_index_is_built_while_any_of_a_tasks_indexes_is_due():
 def test_due_results_are_emitted_until_the_time_is_over_or_the_task_waits(is_over, state, count):
     def emit(limit):
         events.append("emit")
-        share.task.state = state
+        hold.task.state = state
         if events.count("emit") == 3:
-            share.stages = []
+            hold.stages = []
 
     made, events = tools(), []
-    job, share = DueResultsJob(made), Mock(stages=[Mock(), Mock(), Mock(emit_due=emit)])
-    share.task.state = RUNNING
-    share.task.pipeline.process_stages = lambda: events.append("process")
+    job, hold = DueResultsJob(made), Mock(stages=[Mock(), Mock(), Mock(emit_due=emit)])
+    hold.task.state = RUNNING
+    hold.task.pipeline.process_stages = lambda: events.append("process")
     made.steps.maybe_send = lambda task: events.append("send")
-    assert (job.need(share), job.step(share, is_over)) == (Need.TURN, True)
+    assert (job.need(hold), job.step(hold, is_over)) == (Need.TURN, True)
     assert events == ["emit", "process", "send"] * count
-    assert share.task.progress.needs_commit is True
+    assert hold.task.progress.needs_commit is True
 
 
 def test_expired_rows_ask_only_for_commits():
-    job, shares = DueResultsJob(tools()), [Mock(stages=[]), Mock(stages=[])]
-    shares[0].task.pipeline.is_expiring = False
-    assert job.poll(shares) == shares[1:]
-    assert (job.need(shares[1]), job.step(shares[1], never)) == (Need.NOTHING, False)
-    assert shares[1].task.progress.needs_commit is True
+    job, holds = DueResultsJob(tools()), [Mock(stages=[]), Mock(stages=[])]
+    holds[0].task.pipeline.is_expiring = False
+    assert job.poll(holds) == holds[1:]
+    assert (job.need(holds[1]), job.step(holds[1], never)) == (Need.NOTHING, False)
+    assert holds[1].task.progress.needs_commit is True
 
 
 # Scans

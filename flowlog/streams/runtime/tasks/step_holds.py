@@ -1,4 +1,4 @@
-"""What a task's async steps and its gathered views hold back, as the shares that jobs also have."""
+"""What a task's async steps and its gathered views hold back, through the interface of the jobs."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING
 from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.steps.views_task import ViewsTask
 
-from .shares import Share
+from .holds import TaskHold
 from .sink_answers import SinkAnswers
 
 if TYPE_CHECKING:
     from .task import Task
 
 
-class AsyncStepsShare(Share):
-    """The share of a task's async steps, whose records wait in queues for their calls."""
+class AsyncStepsHold(TaskHold):
+    """The hold of a task's async steps, whose records wait in queues for their calls."""
 
     is_polled = True
 
@@ -36,8 +36,8 @@ class AsyncStepsShare(Share):
         self.task.progress.watermarks.call_holds = self.task.calls.watermark_holds()
 
 
-class ViewsShare(Share):
-    """The share of gathered views, which hold their rows until these form a true answer."""
+class ViewsHold(TaskHold):
+    """The hold of gathered views, which hold their rows until these form a true answer."""
 
     is_polled = True
 
@@ -61,13 +61,13 @@ class ViewsShare(Share):
         self._sink_answers.mark()
 
 
-def step_shares(task: Task, task_context: TaskContext) -> list[Share]:
-    """The shares that a task's steps need. Most tasks have none."""
-    shares: list[Share] = []
+def step_holds(task: Task, task_context: TaskContext) -> list[TaskHold]:
+    """The holds that a task's steps need. Most tasks have none."""
+    holds: list[TaskHold] = []
     if task.pipeline.views is not None:
-        shares.append(ViewsShare(task, task.pipeline.views, task_context))
+        holds.append(ViewsHold(task, task.pipeline.views, task_context))
     if task.calls.stages:
-        shares.append(AsyncStepsShare(task))
+        holds.append(AsyncStepsHold(task))
     if task.key_times is not None:
-        shares.append(task.key_times)
-    return shares
+        holds.append(task.key_times)
+    return holds

@@ -1,8 +1,8 @@
 """The one interface through which work in a task holds back its input, time, commits or queries.
 
-Such work has a *share* in the task. Each long-running job, such as a backfill, has one in every task; see
-`jobs.job`. Async steps and gathered views have one in the tasks that run them; see `step_shares`.
-The task and the worker's loop ask `Shares` for the sum, and need not know who holds what.
+Such work has a `TaskHold` in the task. Each long-running job, such as a backfill, has one in every task; see
+`jobs.job`. Async steps and gathered views have one in the tasks that run them; see `step_holds`.
+The task and the worker's loop ask `TaskHolds` for the sum, and need not know who holds what.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from .task import Task
 
 
-class Share:
+class TaskHold:
     """The state that a job, the async steps or the gathered views keep in one task.
 
     It ends with the task, as does the work that is not committed.
 
-    A job's share is made before the task has its steps. After a change of what it holds back, it calls
-    `Shares.refresh`. Holds that change with each record are polled instead.
+    A job's hold is made before the task has its steps. After a change of what it holds back, it calls
+    `TaskHolds.refresh`. Holds that change with each record are polled instead.
     """
 
     holds_input = False
@@ -97,37 +97,37 @@ class Share:
         return messages
 
     def flush(self) -> None:
-        """The task's steps are flushed: add the share's own rows to the outputs."""
+        """The task's steps are flushed: add the hold's own rows to the outputs."""
 
     def position_fields(self) -> Mapping[str, Any]:
-        """The fields of `TaskPosition` that the next commit gets from this share."""
+        """The fields of `TaskPosition` that the next commit gets from this hold."""
         return {}
 
     def written(self) -> None:
         """A commit is durable."""
 
 
-JoinJobs = Callable[["Task", TaskPosition], Sequence[Share]]
-"""Makes the jobs' shares of a new task from its last commit."""
+JoinJobs = Callable[["Task", TaskPosition], Sequence[TaskHold]]
+"""Makes the jobs' holds of a new task from its last commit."""
 
 
-class Shares:
-    """All shares of one task, and the sum of what they hold back. Other threads may read the sum."""
+class TaskHolds:
+    """All holds of one task, and the sum of what they hold back. Other threads may read the sum."""
 
-    def __init__(self, task: Task, shares: Sequence[Share]) -> None:
-        self.all = tuple(shares)
-        """The jobs' shares in the order of the jobs, and after `start` those of the steps."""
+    def __init__(self, task: Task, holds: Sequence[TaskHold]) -> None:
+        self.all = tuple(holds)
+        """The jobs' holds in the order of the jobs, and after `start` those of the steps."""
         self._task = task
-        self._polled: Sequence[Share] = ()
+        self._polled: Sequence[TaskHold] = ()
         self._add_up()
 
-    def of[S: Share](self, kind: type[S]) -> S:
-        """The share of one job."""
-        return next(share for share in self.all if isinstance(share, kind))
+    def of[S: TaskHold](self, kind: type[S]) -> S:
+        """The hold of one job."""
+        return next(hold for hold in self.all if isinstance(hold, kind))
 
     @property
     def is_filling(self) -> bool:
-        return any(share.is_filling for share in self.all)
+        return any(hold.is_filling for hold in self.all)
 
     def filling_stores(self) -> Collection[str]:
         """The stores that a job has yet to bring earlier rows to."""
@@ -135,80 +135,78 @@ class Shares:
 
     @property
     def takes_input(self) -> bool:
-        """Whether no share holds or pauses the task's input."""
+        """Whether nothing holds or pauses the task's input."""
         if self.holds_input:
             return False
-        return not (self._polled and any(share.pauses_input for share in self._polled))
+        return not (self._polled and any(hold.pauses_input for hold in self._polled))
 
     @property
     def holds_commit(self) -> bool:
-        return any(share.holds_commit for share in self._polled)
+        return any(hold.holds_commit for hold in self._polled)
 
     @property
     def awaits_commit(self) -> bool:
-        return bool(self._polled) and any(share.awaits_commit for share in self._polled)
+        return bool(self._polled) and any(hold.awaits_commit for hold in self._polled)
 
     @property
     def owes_records(self) -> bool:
         """Whether a job or a step has records to come that need no further input."""
         if self.holds_input or self.is_filling:
             return True
-        return any(share.owes_records for share in self._polled)
+        return any(hold.owes_records for hold in self._polled)
 
     def has_answer(self, table: str) -> bool:
         if table in self.incomplete:
             return False
-        return all(share.has_answer(table) for share in self._polled)
+        return all(hold.has_answer(table) for hold in self._polled)
 
-    def start(self, of_steps: Sequence[Share]) -> None:
-        """The task has its steps now, and these are their shares."""
+    def start(self, of_steps: Sequence[TaskHold]) -> None:
+        """The task has its steps now, and these are their holds."""
         self.all += tuple(of_steps)
-        self._polled = [share for share in self.all if share.is_polled]
-        for share in self.all:
-            share.start()
+        self._polled = [hold for hold in self.all if hold.is_polled]
+        for hold in self.all:
+            hold.start()
         self.refresh()
 
     def refresh(self) -> None:
-        """Apply what the shares hold back now."""
+        """Apply what is held back now."""
         self._add_up()
         self._task.progress.is_held = self.holds_time
         self._task.pipeline.apply_holds()
 
     def receive(self, topic: str, messages: Sequence[Any]) -> Sequence[Any]:
-        for share in self.all:
-            messages = share.receive(topic, messages)
+        for hold in self.all:
+            messages = hold.receive(topic, messages)
         return messages
 
     def flush(self) -> None:
-        for share in self.all:
-            share.flush()
+        for hold in self.all:
+            hold.flush()
 
     def position_fields(self) -> dict[str, Any]:
         fields: dict[str, Any] = {}
-        for share in self.all:
-            fields.update(share.position_fields())
+        for hold in self.all:
+            fields.update(hold.position_fields())
         return fields
 
     def written(self) -> None:
-        for share in self.all:
-            share.written()
+        for hold in self.all:
+            hold.written()
 
     def _add_up(self) -> None:
-        self.holds_input = any(share.holds_input for share in self.all)
-        self.waits_for_calls = any(
-            share.holds_input and share.waits_for_calls for share in self.all
-        )
-        self.holds_time = any(share.holds_time for share in self.all)
-        self.holds_steps = any(share.holds_steps for share in self.all)
-        self.holds_handover = any(share.holds_handover for share in self.all)
-        self.defers_commit = any(share.defers_commit for share in self.all)
-        self.has_input_ended = any(share.has_input_ended for share in self.all)
-        self.incomplete = frozenset[str]().union(*(share.incomplete for share in self.all))
+        self.holds_input = any(hold.holds_input for hold in self.all)
+        self.waits_for_calls = any(hold.holds_input and hold.waits_for_calls for hold in self.all)
+        self.holds_time = any(hold.holds_time for hold in self.all)
+        self.holds_steps = any(hold.holds_steps for hold in self.all)
+        self.holds_handover = any(hold.holds_handover for hold in self.all)
+        self.defers_commit = any(hold.defers_commit for hold in self.all)
+        self.has_input_ended = any(hold.has_input_ended for hold in self.all)
+        self.incomplete = frozenset[str]().union(*(hold.incomplete for hold in self.all))
         held_times: dict[Node, int] = {}
-        for share in self.all:
-            for node, time_ms in share.held_times().items():
+        for hold in self.all:
+            for node, time_ms in hold.held_times().items():
                 held_times[node] = min(time_ms, held_times.get(node, time_ms))
         self.held_times = held_times
         self.end_times = {
-            node: time_ms for share in self.all for node, time_ms in share.end_times().items()
+            node: time_ms for hold in self.all for node, time_ms in hold.end_times().items()
         }

@@ -15,7 +15,7 @@ from flowlog.streams.runtime.steps.transaction_input import TransactionInput
 from flowlog.streams.stored.positions import NO_WAITS, TaskPosition, TransactionWaits
 from flowlog.streams.topology.topology import Topology, TransactionPlan
 
-from .shares import Share
+from .holds import TaskHold
 
 if TYPE_CHECKING:
     from .task import Task
@@ -24,8 +24,8 @@ STALLED_S: Final = 10.0
 """A source is named once the views have waited for so long without coming any further."""
 
 
-class SourceShare(Share):
-    """The share of a task that sends a source's rows to the views. It holds nothing back."""
+class SourceHold(TaskHold):
+    """The hold of a task that sends a source's rows to the views. It holds nothing back."""
 
     def __init__(self, task: Task, plan: TransactionPlan, *, is_on: bool) -> None:
         super().__init__(task)
@@ -67,8 +67,8 @@ class SourceShare(Share):
             task.outputs.commit_batches.offsets = self._sent = offsets
 
 
-class WaitingShare(Share):
-    """The share of the views' task. It holds the rows and the queries of incomplete views, and a handover.
+class WaitingHold(TaskHold):
+    """The hold of the views' task. It holds the rows and the queries of incomplete views, and a handover.
 
     frontiers: None while no view waits for transactions.
     streams: the views that only add rows, and so have none to hold.
@@ -148,7 +148,7 @@ class WaitingShare(Share):
     def advance(self, now_s: float) -> None:
         """Move the bounds as far as the frontiers allow."""
         assert self.frontiers is not None
-        names = self.task.shares.filling_stores()
+        names = self.task.holds.filling_stores()
         stores = self.task.sub_topology.stores
         self.frontiers.advance(now_s, {node.public_name for node in stores if node.name in names})
         self.exempt = ()
@@ -170,7 +170,7 @@ class WaitingShare(Share):
     def hold_handover(self, holds: bool) -> None:
         if holds != self.holds_handover:
             self.holds_handover = holds
-            self.task.shares.refresh()
+            self.task.holds.refresh()
 
     def note_waits(self, now_s: float) -> None:
         """Update `wait`."""
