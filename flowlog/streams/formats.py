@@ -20,7 +20,7 @@ from flowlog.streams.errors import StateError
 FORMAT: Final = 2
 EXTENDED_FORMAT: Final = 3
 """Of commits and small logs, only where a release of format 2 would misread the app: it has migrations,
-walks over rows, erasures, a placement, or a version with kept stores or deferred records."""
+scans of rows, erasures, a placement, or a version with kept stores or deferred records."""
 DUE_FORMAT: Final = 4
 """Of commits, only while a step owes results: an earlier release would never emit them."""
 LAYOUT_FORMAT: Final = 5

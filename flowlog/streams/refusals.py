@@ -157,8 +157,8 @@ def unknown_migration(table: str) -> StateError:
     )
 
 
-def unfinished_walk(table: str) -> StateError:
-    """The error for code whose types do not fit a walk that a task has begun."""
+def unfinished_scan(table: str) -> StateError:
+    """The error for code whose types do not fit a scan that a task has begun."""
     return StateError(
         f"a migration of {table}, or a backfill from it, is not complete",
         code="CANNOT_MIGRATE",

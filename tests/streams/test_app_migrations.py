@@ -15,7 +15,7 @@ from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.runtime.jobs import scans
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
-from flowlog.streams.stored.due_walks import due_migrations
+from flowlog.streams.stored.due_scans import due_migrations
 from flowlog.streams.stored.positions import RowCursor
 from flowlog.streams.topology.identity.definition import StoreDefinition, compare, define
 from tests.streams.spending import Cents, Euros, Mills, amount, spending, to_cents, to_mills
@@ -132,7 +132,7 @@ def test_migrations_that_do_not_fit_are_refused():
         assert "@spent.migrate" in refusal(t.deploy, spending(Cents)[0]).hint
 
 
-def test_a_walk_resumes_exactly_from_each_cursor():
+def test_a_scan_resumes_exactly_from_each_cursor():
     store, cursor, seen = MemoryStore(), RowCursor(), []
     keys = sorted(b"k" * n + tail for n in (0, 95, 96, 97, 300) for tail in (b"", b"a", b"z"))
     store.write([(key, b"") for key in keys], StorePosition())

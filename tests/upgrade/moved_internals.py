@@ -23,6 +23,7 @@ MOVED = {
         f"streams.operators.{name}": f"streams.operators.changing_rows.{name}"
         for name in ("row_join", "row_table", "sorted_rows", "top_rows")
     },
+    "streams.stored.due_walks": "streams.stored.due_scans",
     "streams.topology.definition": "streams.topology.identity.definition",
     "streams.topology.indexers": "streams.topology.upkeep.indexers",
     "streams.topology.patterns": "streams.topology.passes.patterns",

@@ -89,9 +89,9 @@ class Mill:
     def unfinished(self):
         found, positions = set(), self.admin.positions("mill")
         for (topic, _), one in positions.items():
-            for walk in one.walks:
-                done = "migrated" if walk.migration else "passed on"
-                found.add(f"{walk.table}: {'some' if walk.cursor.count else 'no'} rows are {done}")
+            for scan in one.scans:
+                done = "migrated" if scan.migration else "passed on"
+                found.add(f"{scan.table}: {'some' if scan.cursor.count else 'no'} rows are {done}")
             for backfill in one.backfills:
                 has_begun = topic in INPUTS and 0 < backfill.offset < backfill.end_offset
                 state = "some records are backfilled" if has_begun else "a backfill is due"

@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import flowlog as fl
 from benchmarks.streams.programs.model import Bid
-from flowlog.streams.runtime.jobs.migration import RowWalks
+from flowlog.streams.runtime.jobs.migration import ScanHold
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer
 
 _began: dict[str, tuple[float, float]] = {}
@@ -70,7 +70,7 @@ def _report(word: str) -> None:
 
 
 def _time_the_worker() -> None:
-    submit, finish, written = Restorer.submit, Restorer._finish, RowWalks.written
+    submit, finish, written = Restorer.submit, Restorer._finish, ScanHold.written
 
     def on_submit(restorer: Restorer, jobs: Sequence[RestoreJob]) -> None:
         _begin("restored")
@@ -80,13 +80,13 @@ def _time_the_worker() -> None:
         _report("restored")
         finish(restorer, job)
 
-    def on_written(walks: RowWalks) -> None:
-        if walks.holds_input and not walks.pending:
+    def on_written(scans: ScanHold) -> None:
+        if scans.holds_input and not scans.pending:
             _report("migrated")
-        written(walks)
+        written(scans)
 
     patch.multiple(Restorer, submit=on_submit, _finish=on_finish).start()
-    patch.object(RowWalks, "written", on_written).start()
+    patch.object(ScanHold, "written", on_written).start()
 
 
 if __name__ == "__main__":

@@ -67,7 +67,7 @@ def read_operations(admin: Admin, name: str, build: BuildProgress) -> list[Opera
         return moving  # Nothing else runs meanwhile, and the commits do not fit the new partitions.
     return [
         *_build(build, positions),
-        *_walks(positions),
+        *_scans(positions),
         *_backfills(positions),
         *_resyncs(admin, app, positions),
         *_erasures(admin, app, positions),
@@ -111,11 +111,11 @@ def _build(build: BuildProgress, positions: Positions) -> Iterator[OperationProg
     )
 
 
-def _walks(positions: Positions) -> Iterator[OperationProgress]:
+def _scans(positions: Positions) -> Iterator[OperationProgress]:
     left = defaultdict[tuple[str, tuple[str, ...]], set[int]](set)
     for (_, number), position in positions.items():
-        for walk in position.walks:
-            left[walk.table, walk.targets].add(number)
+        for scan in position.scans:
+            left[scan.table, scan.targets].add(number)
     for (table, targets), numbers in sorted(left.items()):
         counts = len(numbers), _task_count(positions, table)
         if targets:

@@ -5,8 +5,7 @@ app's own inputs, so their ends are the next round's. A loop ends when a round f
 or only the results of later input; see `loops`.
 
 A *history* is the old records, in any order, that a source with `history=True` begins with. A *resync*
-has the tasks write a table's rows to its outputs again. A *walk* is a scan of a table's stored rows,
-to migrate them or to fill a new table.
+has the tasks write a table's rows to its outputs again.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.protocols import ListedSource
 from flowlog.streams.control.checks.history_checks import open_histories, unpassed_histories
-from flowlog.streams.control.checks.state_changes import unfinished_walks
+from flowlog.streams.control.checks.state_changes import unfinished_scans
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.logs.resync import ResyncLog, unfinished_partitions
@@ -46,7 +45,7 @@ from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.identity.definition import Definition, output_topics
 from flowlog.streams.topology.passes.patterns import pattern_of
 from flowlog.streams.topology.upkeep.backfill import targets_of
-from flowlog.streams.topology.upkeep.row_paths import has_walks
+from flowlog.streams.topology.upkeep.row_paths import has_scans
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .following import Cursor, Offsets
@@ -161,7 +160,7 @@ class CatchUp:
         self._until(self._missing_topics)
         for source in self._sources:
             self._pass_files(source)
-        self._until(self._walk)
+        self._until(self._scan)
         self._until(self._backfill)
         self._until(self._history)
         for request in self._last_resyncs():
@@ -322,9 +321,9 @@ class CatchUp:
         missing = names.difference(self._view.partition_counts()) if names else ()
         return f"a worker to create topic {min(missing)}" if missing else ""
 
-    def _walk(self) -> str:
+    def _scan(self) -> str:
         topology = self._topology
-        if not any(map(has_walks, topology.sub_topologies)):
+        if not any(map(has_scans, topology.sub_topologies)):
             return ""
         positions = self._view.positions(topology.app)
         named = {
@@ -335,8 +334,8 @@ class CatchUp:
         if named != self._definition_ids:
             self._definitions = read_definitions(self._view, topology.app)
             self._definition_ids = named
-        for walk in unfinished_walks(topology, positions, self._definitions):
-            return f"the {'migration of' if walk.migration else 'backfill from'} {walk.table}"
+        for scan in unfinished_scans(topology, positions, self._definitions):
+            return f"the {'migration of' if scan.migration else 'backfill from'} {scan.table}"
         return ""
 
     def _backfill(self) -> str:

@@ -2,7 +2,6 @@
 
 The blocking methods come first; async ones wrap them.
 
-An event's *era* is the number of its key's last erasure by `flowlog app forget` before it, or 0.
 An *outcome* is the record with which a worker answers a command.
 """
 
@@ -95,7 +94,7 @@ class Commands:
         self._numbers = count()
         self._waiting: dict[bytes, Future[ReceivedRecord]] = {}
         self._versions: dict[bytes, tuple[int, int]] = {}
-        """By key, its era and its version, which begins again after an erasure."""
+        """By key, its erasure epoch and its version, which begins again after an erasure."""
         self._history = EventHistory(
             node,
             connection.admin,
@@ -232,7 +231,9 @@ class Commands:
         None if the state has to be made from the events: it is large, or of an earlier type.
         """
         verdict = records.decode_verdict(answer.value or b"")
-        self._note_version(answer.key or b"", sealed.era_in(dict(answer.headers)), verdict.version)
+        self._note_version(
+            answer.key or b"", sealed.erasure_epoch_in(dict(answer.headers)), verdict.version
+        )
         if verdict.status == "rejected":
             raise Reject(verdict.reason)
         if verdict.status == "conflict":
@@ -281,16 +282,16 @@ class Commands:
         checksum = checksum_of(self._connection.known_topic_id(topic))
         return Write(topic, answer.partition, int(offset or -1), checksum, is_decided=True).token
 
-    def _note_version(self, key: bytes, era: int, version: int) -> None:
+    def _note_version(self, key: bytes, erasure_epoch: int, version: int) -> None:
         with self._lock:
-            self._versions[key] = max((era, version), self._versions.pop(key, (0, 0)))
+            self._versions[key] = max((erasure_epoch, version), self._versions.pop(key, (0, 0)))
             if len(self._versions) > KNOWN_KEYS:
                 del self._versions[next(iter(self._versions))]
 
     def _known_version(self, key: bytes) -> int:
         """The version of the key's last outcome; 0 if the key has been erased since."""
-        era, version = self._versions.get(key, (0, 0))
-        return 0 if self._secrets and self._secrets.is_destroyed(key, era) else version
+        erasure_epoch, version = self._versions.get(key, (0, 0))
+        return 0 if self._secrets and self._secrets.is_destroyed(key, erasure_epoch) else version
 
     # Reading
 

@@ -96,7 +96,7 @@ class FeedGuard:
             stores = (known.get(used, Definition()) if isinstance(used, str) else used).stores
             for name in wanted.keys() & stores.keys() & set(last.stores):
                 if wanted[name] not in stores[name].retired or any(
-                    walk.table == name for walk in last.walks
+                    scan.table == name for scan in last.scans
                 ):
                     raise StateError(
                         f"the workers have not finished converting or passing on the rows of {name}",
@@ -161,7 +161,7 @@ class FeedGuard:
                 "they are stored by another kind of step, or with other columns or windows",
             )
         positions = self._connection.admin.positions(tables.live.app).values()
-        if any(walk.migration for position in positions for walk in position.walks):
+        if any(scan.migration for position in positions for scan in position.scans):
             raise tables.misfit_error(f"the changes of table {name}", "a migration is under way")
         # The code does not know which tables this one is computed from there.
         self._types = frozenset(

@@ -203,8 +203,8 @@ class EventHistory:
         version = self._node.version_of(page.rows[0].value) if page.rows else 0
         return None if page.events is None else (page.events, version)
 
-    def _is_erased(self, key: bytes, era: int) -> bool:
-        return self.secrets is not None and self.secrets.is_destroyed(key, era)
+    def _is_erased(self, key: bytes, erasure_epoch: int) -> bool:
+        return self.secrets is not None and self.secrets.is_destroyed(key, erasure_epoch)
 
     def _entry(self, message: Any, headers: dict[str, Any], version: int) -> HistoryEntry:
         key = message.key()
@@ -212,10 +212,10 @@ class EventHistory:
         if version_in(headers) != version:
             place = message.topic(), message.partition(), message.offset()
             raise records.broken_events(*place, key, version)
-        if sealed.ERA in headers:
+        if sealed.ERASURE_EPOCH in headers:
             if self.secrets is None:
                 raise sealed.not_erasable(self._model.name)
-            secret = self.secrets.find(key, sealed.era_in(headers))
+            secret = self.secrets.find(key, sealed.erasure_epoch_in(headers))
             value, tags = sealed.unseal(secret, key, value, message.headers())
             headers = dict(tags)
         headers.update(missing_ids(message, headers))

@@ -2,7 +2,7 @@
 
 With it, reading a key's history needs no scan of the whole partition.
 
-    hash of the key, 16 bytes | version, uint64 | offset, uint64  ->  era, as decimal text
+    hash of the key, 16 bytes | version, uint64 | offset, uint64  ->  erasure epoch, as decimal text
     the empty key                                                 ->  `LastEvent`, as msgpack
 
 It holds neither keys nor events, so an erasure leaves it as it is. It is derived from the topic alone.
@@ -10,8 +10,6 @@ It holds neither keys nor events, so an erasure leaves it as it is. It is derive
 So it needs no topic, and no code for upgrades, restores or repartitioning. A second copy of the events,
 ordered by key, would double their size, and would have to be erased too. The task cannot write the
 index with its commit, because it does not know the events' offsets yet.
-
-An event's *era* is the number of its key's last erasure by `flowlog app forget` before it, or 0.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ from typing import Any, Final, NamedTuple, Self
 import msgspec
 
 from flowlog.streams.operators.event_sourcing.command_records import VERSION
-from flowlog.streams.operators.event_sourcing.sealed_events import ERA
+from flowlog.streams.operators.event_sourcing.sealed_events import ERASURE_EPOCH
 from flowlog.streams.state.store import Change, Store, StorePosition, StoreReader, prefix_end
 
 PAGE_EVENTS: Final = 2_000
@@ -51,7 +49,7 @@ class LastEvent(NamedTuple):
 class EventPlaces(msgspec.Struct, frozen=True):
     """One page of a key's index entries, in the order of their versions.
 
-    entries: the offset and the era of each event.
+    entries: the offset and the erasure epoch of each event.
     next: where to resume; None if there are no more.
     last: None if nothing is indexed yet.
     """
@@ -84,7 +82,7 @@ def add_events(index: Store, messages: Sequence[Any]) -> None:
         if (key := message.key()) is not None:
             headers = dict(message.headers() or ())
             place = _PLACE.pack(version_in(headers), message.offset())
-            changes.append((_hash(key) + place, headers.get(ERA) or b"0"))
+            changes.append((_hash(key) + place, headers.get(ERASURE_EPOCH) or b"0"))
     index.write(changes, StorePosition())
 
 
@@ -95,7 +93,8 @@ def find_events(index: Store, key: bytes, begin: bytes) -> EventPlaces:
         rows = list(islice(snapshot.scan(head + begin, prefix_end(head)), PAGE_EVENTS + 1))
         resume_at = rows.pop()[0][len(head) :] if len(rows) > PAGE_EVENTS else None
         entries = [
-            (_PLACE.unpack_from(index_key, len(head))[1], int(era)) for index_key, era in rows
+            (_PLACE.unpack_from(index_key, len(head))[1], int(erasure_epoch))
+            for index_key, erasure_epoch in rows
         ]
         return EventPlaces(entries, resume_at, last_event(snapshot))
 

@@ -1,8 +1,6 @@
 """Event sourcing: finds one key's events by the workers' indexes, and beyond those in the topic.
 
 An index only saves reading. If it is missing, behind or of another log, the result is the same.
-
-An event's *era* is the number of its key's last erasure by `flowlog app forget` before it, or 0.
 """
 
 from __future__ import annotations
@@ -14,7 +12,7 @@ from typing import Any
 from flowlog.client.bounded import LogAccess
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.reading.picking import RecordPicker
-from flowlog.streams.operators.event_sourcing.sealed_events import era_in
+from flowlog.streams.operators.event_sourcing.sealed_events import erasure_epoch_in
 
 from .event_index import EventPlaces, LastEvent, first_place
 
@@ -25,7 +23,7 @@ class EventSearch:
 
     ask: given a partition and a place, returns its worker's entries, and the version of the key's
         state there; None if no worker answers.
-    is_erased: whether the key's events of an era are erased.
+    is_erased: whether the key's events of an erasure epoch are erased.
     stored_version: the highest version that a worker has named; None if none has answered.
     has_lost_records: whether a partition that it has read through lacks its first records.
     """
@@ -47,7 +45,7 @@ class EventSearch:
         for message in self.picker.read(part, OffsetRange(start, self._end(part))):
             if message.key() != self.key:
                 continue
-            if not self.is_erased(era_in(dict(message.headers() or ()))):
+            if not self.is_erased(erasure_epoch_in(dict(message.headers() or ()))):
                 yield message
 
     def _indexed(self, part: Partition, from_version: int) -> Generator[Any, None, int]:
@@ -60,7 +58,9 @@ class EventSearch:
             if (end := ends[0]) > ends[-1]:  # The task has moved to a worker whose index is behind.
                 break
             offsets = [
-                offset for offset, era in places.entries if offset < end and not self.is_erased(era)
+                offset
+                for offset, erasure_epoch in places.entries
+                if offset < end and not self.is_erased(erasure_epoch)
             ]
             for message in self.picker.pick(part, offsets):
                 if message is None or message.key() != self.key:

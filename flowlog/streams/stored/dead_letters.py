@@ -58,7 +58,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
         replayed events.
     may_owe_commands: it gets replayed events, and this one may lead to commands, or to calls that
         `ctx.is_replaying` skips.
-    era: of a source record in a repartition topic; see `ErasedKeys`.
+    era: the erasure epoch of a source record in a repartition topic; see `ErasedKeys`.
     counted: the stores that have the record already, through a rebuild.
     uncertain: those of them that may lack it after all: a rollback has brought them back with a gap.
     has_results: another version has written the record's results, so only stores lack it.
@@ -217,7 +217,7 @@ class LetterMessage:
     origin: tuple[str, int, int]
 
     @property
-    def era(self) -> int:
+    def erasure_epoch(self) -> int:
         """See `StepInput.era`."""
         step_input = self.letter.input
         return 0 if step_input is None else step_input.era

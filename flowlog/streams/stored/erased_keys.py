@@ -53,7 +53,7 @@ def key_in_sink(sink: DeclaredSink, request: Erasure) -> bytes | None:
 class ErasedKeys:
     """The erased keys of each store and sink.
 
-    This class does no I/O. A record's *era* is the number of the last erasure before it, or 0.
+    This class does no I/O. A record's erasure epoch is the number of the last erasure before it, or 0.
     """
 
     def __init__(self, topology: Topology, topic_ids: Mapping[str, str]) -> None:
@@ -79,7 +79,7 @@ class ErasedKeys:
         return self.requests[-1] if len(self.requests) > len(self.cuts) else None
 
     @property
-    def current_era(self) -> int:
+    def current_erasure_epoch(self) -> int:
         return self.cuts[-1].number if self.cuts else 0
 
     def add(self, request: Erasure) -> None:
@@ -115,22 +115,22 @@ class ErasedKeys:
                 log.warning(_OTHER_KEYS, node.name, ", ".join(sorted(origins)))
         return keys
 
-    def era_of(self, message: Any) -> int:
-        """The era of a row's message. What a table or a timer emits is as new as its state."""
+    def erasure_epoch_of(self, message: Any) -> int:
+        """The erasure epoch of a row's message. What a table or a timer emits is as new as its state."""
         if source_message(message) is None:
-            return self.current_era
+            return self.current_erasure_epoch
         topic = message.topic()
         # A dead letter's record may be from a repartition topic of another version.
         if topic.endswith("-repartition") and topic not in self._inputs:
-            return getattr(message, "era", 0)
+            return getattr(message, "erasure_epoch", 0)
         if not self.cuts or not self._is_before(message, self.cuts[-1]):
-            return self.current_era
+            return self.current_erasure_epoch
         count = bisect_left(self.cuts, True, key=lambda cut: self._is_before(message, cut))
         return self.cuts[count - 1].number if count else 0
 
     def is_old(self, erased: ErasedKey, message: Any, time_ms: int) -> bool:
         """Whether a record of an erased key must stay out of the store."""
-        if self.era_of(message) < erased.number:
+        if self.erasure_epoch_of(message) < erased.number:
             return True
         index = bisect_left(self.cuts, erased.number, key=lambda cut: cut.number)
         return erased.by_time and index < len(self.cuts) and time_ms <= self.cuts[index].at_ms

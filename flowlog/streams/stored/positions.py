@@ -6,7 +6,7 @@ format is JSON, because tools display it. From `PACKED_FORMAT` on, JSON that is 
 limit is compressed, as `{"flowlog":6,"zip":"..."}`. From `VIEWS_FORMAT` on, the names of its stores and
 exchanges are abbreviated first, because one task has the stores of all gathered views.
 
-A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table. A *routed topic*
+A *routed topic*
 carries an input's records to the tasks that have their keys after `flowlog app repartition`, and the
 *placement* says how the state is partitioned then. A *joint watermark* is one record that reports the event
 time of several tasks.
@@ -80,7 +80,7 @@ class Backfill(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RowCursor(msgspec.Struct, frozen=True, array_like=True):
-    """The position that a walk over a store has reached. A whole key may be too long for a commit.
+    """The position that a scan of a store has reached. A whole key may be too long for a commit.
 
     head: the first bytes of the last key that was read.
     count: how many keys with these first bytes were read.
@@ -90,7 +90,7 @@ class RowCursor(msgspec.Struct, frozen=True, array_like=True):
     count: int = 0
 
 
-class RowWalk(msgspec.Struct, frozen=True, array_like=True):
+class TableScan(msgspec.Struct, frozen=True, array_like=True):
     """A task's unfinished scan of a table's rows, for a migration or a backfill; see `jobs.migration`.
 
     migration: the id of the first migration that the rows need; or else
@@ -274,7 +274,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     has_event_ids, awaits_outboxes: only in the task of an aggregate; see `jobs.outboxes`.
     event_readers: the same, if it writes outboxes; see `analysis/event_readers.py`.
     acts_on_new_events: the task's input may be events whose calls or commands a reset would leave out.
-    walks: those that are not complete.
+    scans: those that are not complete.
     due: the steps that owe results, and those that wait for them.
     calls: by step.
     settled: while records wait for calls, the offsets below which all results are written, by topic.
@@ -337,7 +337,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     event_readers: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict, name="ev")
     acts_on_new_events: bool = msgspec.field(default=False, name="ce")
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
-    walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
+    scans: tuple[TableScan, ...] = msgspec.field(default=(), name="rw")
     due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")
     calls: dict[str, OpenCalls] = msgspec.field(default_factory=dict, name="ca")
     settled: dict[str, int] = msgspec.field(default_factory=dict, name="so")
@@ -398,7 +398,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def has_filled(self, target: str) -> bool:
         """Whether the task has this table or writes this topic or exchange, and owes it no backfill."""
-        if target in self.destinations and (self.walks or self.backfills):
+        if target in self.destinations and (self.scans or self.backfills):
             return False  # The rows of a table may still go there.
         is_known = target in self.stores or target in self.destinations or target in self.sinks
         return is_known and not any(target in backfill.targets for backfill in self.backfills)
@@ -450,7 +450,7 @@ class _InlineDefinition(msgspec.Struct):
 def encode_position(position: TaskPosition) -> str:
     """The metadata of a commit. The format comes first, and is written although it is the default."""
     rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED)).decode()[1:]
-    is_extended = position.walks or position.migrations or position.erasure.number
+    is_extended = position.scans or position.migrations or position.erasure.number
     number = DUE_FORMAT if position.due else EXTENDED_FORMAT if is_extended else FORMAT
     if position.layouts is LayoutUse.STORED:
         number = LAYOUT_FORMAT

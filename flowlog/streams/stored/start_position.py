@@ -2,8 +2,6 @@
 
 A task commits the same position with each of its topics. They differ after a change of the app: two
 tasks have become one, or a topic is read again that the versions in between did not read.
-
-A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table.
 """
 
 from __future__ import annotations
@@ -14,7 +12,7 @@ from msgspec.structs import replace
 
 from flowlog.streams.topology.topology import SubTopology
 
-from .positions import NO_RESYNC, RowWalk, TaskPosition
+from .positions import NO_RESYNC, TableScan, TaskPosition
 
 
 def start_position(
@@ -89,7 +87,7 @@ def start_position(
         ),
         layouts=max(position.layouts for position in oldest_first),
         jumps=(),
-        walks=_walks(oldest_first),
+        scans=_scans(oldest_first),
         due=tuple({due.step: due for position in oldest_first for due in position.due}.values()),
         calls={
             step: calls
@@ -125,16 +123,16 @@ def steps_moved_ahead(
     return {name: time_ms - step_ms for name, step_ms in own_ms.items() if 0 <= step_ms < time_ms}
 
 
-def _walks(oldest_first: Sequence[TaskPosition]) -> tuple[RowWalk, ...]:
-    """Each table's walks, as of the last commit that has the table. Migrations come first."""
+def _scans(oldest_first: Sequence[TaskPosition]) -> tuple[TableScan, ...]:
+    """Each table's scans, as of the last commit that has the table. Migrations come first."""
     last = {name: position for position in oldest_first for name in position.stores}
-    walks = (
-        walk
+    scans = (
+        scan
         for position in oldest_first
-        for walk in position.walks
-        if last.get(walk.table) is position
+        for scan in position.scans
+        if last.get(scan.table) is position
     )
-    return tuple(sorted(walks, key=lambda walk: not walk.migration))
+    return tuple(sorted(scans, key=lambda scan: not scan.migration))
 
 
 def _timed_stores(sub_topology: SubTopology) -> set[str]:

@@ -237,7 +237,9 @@ def test_the_cut_of_an_erasure_has_all_earlier_records_and_its_secrets_are_destr
     log.append(ErasureCut(1, 0, {}), ErasureCut(2, 0, {}))
     log.finish(log.read().unfinished[0], {"in": ("id", (2, 3, 0)), "new": ("id", (1,))})
     assert log.read().cuts[2].ends == {"in": ("id", (5, 3, 0)), "new": ("id", (1,))}
-    assert admin.rows("secrets") == [(secret_name(b"k", era), b"") for era in (0, 1)]
+    assert admin.rows("secrets") == [
+        (secret_name(b"k", erasure_epoch), b"") for erasure_epoch in (0, 1)
+    ]
     assert VersionLog(admin, "app").read().last_erasure == 3
     assert input_ends(admin, {Partition("three", 1): 4})["three"][1] == (0, 4, 0)
 

@@ -42,7 +42,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.queries.texts import key_from_text
 from flowlog.streams.stored.dead_letters import SinkRecord
 from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress
-from flowlog.streams.stored.positions import NOTHING_READ, Backfill, DueResults, RowWalk
+from flowlog.streams.stored.positions import NOTHING_READ, Backfill, DueResults, TableScan
 from flowlog.streams.stored.versions import PreviousVersion, Versions
 from flowlog.streams.topology.graph.names import definition_topic
 from flowlog.streams.topology.placement import Placement
@@ -431,7 +431,7 @@ def repartitioning(admin, topology, count=4):
         ({"stores": ("seen", "b", "a")}, {}, 4, "they differ in a"),
         ({"backfills": (Backfill("in", ("seen",), 0, 1),)}, {}, 4, "is not complete"),
         ({"due": (DueResults("seen", 0, 0, 0),)}, {}, 4, "is not complete"),
-        ({"walks": (RowWalk("seen", "m"),)}, {}, 4, "seen"),
+        ({"scans": (TableScan("seen", "m"),)}, {}, 4, "seen"),
         ({}, {"live": 2}, 4, "has taken over"),
     ],
 )

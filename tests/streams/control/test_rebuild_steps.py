@@ -40,7 +40,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.dead_letters import Letter, SinkRecord
 from flowlog.streams.stored.failures import record_of
-from flowlog.streams.stored.positions import Backfill, RowWalk, TaskPosition
+from flowlog.streams.stored.positions import Backfill, TableScan, TaskPosition
 from flowlog.streams.stored.versions import HeldCut, MissedRange, PreviousVersion, Versions
 from flowlog.streams.topology.graph.names import definition_topic, reset_topic
 from flowlog.streams.topology.passes.input_routers import with_placement
@@ -130,7 +130,7 @@ def test_only_a_version_that_goes_on_keeps_what_it_has_missed():
     ("position", "unfit"),
     [
         ({}, {}),
-        ({"walks": (RowWalk("b"),)}, {"a": "a migration"}),
+        ({"scans": (TableScan("b"),)}, {"a": "a migration"}),
         ({"backfills": (Backfill("in", ("a", "b"), 0, 1),)}, {"a": "its backfil"}),
         ({"stores": ("b",)}, {"a": "the live ve"}),
         (None, {"a": "its number "}),

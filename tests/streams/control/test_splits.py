@@ -12,7 +12,7 @@ from flowlog.streams.control.commands.repartition.repartition import prepare_rep
 from flowlog.streams.control.commands.repartition.repartition_plan import order_warnings
 from flowlog.streams.control.commands.reset import plan_reset, survey_reset
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.event_sourcing.sealed_events import ERA
+from flowlog.streams.operators.event_sourcing.sealed_events import ERASURE_EPOCH
 from flowlog.streams.partitioner import PARTITIONERS, partition_of
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill
@@ -147,7 +147,7 @@ def test_a_reset_needs_events_that_have_grown_to_a_multiple(count, is_refused):
 def test_an_erasure_names_the_events_the_secrets_and_the_kept_versions(is_plain):
     admin = Bench(**{definition_topic(app): 1 for app in ("app.v2", "other")})
     topology = admin.run(banking(erasable=True))
-    admin.write("app-accounts-events", b"k", headers=None if is_plain else [(ERA, b"0")])
+    admin.write("app-accounts-events", b"k", headers=None if is_plain else [(ERASURE_EPOCH, b"0")])
     plan = survey_forget(admin, topology, plan_forget(topology, "k", lambda node: b"k"))
     found = {one.kind: one for one in plan.steps}
     assert (found["aggregate"].action, found["kept version"].name) == ("erase", "app.v2")

@@ -23,7 +23,7 @@ from flowlog.streams.control.checks.lost_offsets import (
     read_changelog_ends,
     recover_offsets,
 )
-from flowlog.streams.control.checks.state_changes import is_migrating, unfinished_walks
+from flowlog.streams.control.checks.state_changes import is_migrating, unfinished_scans
 from flowlog.streams.control.creating import RECHECK_AFTER_S
 from flowlog.streams.control.logs.connector_log import note_history_end
 from flowlog.streams.control.logs.reset_lock import ResetLock, StateMove
@@ -38,7 +38,7 @@ from flowlog.streams.losses import noted_losses
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.stored.erasures import ErasureProgress
-from flowlog.streams.stored.positions import NOTHING_READ, RowWalk, TaskPosition, encode_position
+from flowlog.streams.stored.positions import NOTHING_READ, TableScan, TaskPosition, encode_position
 from flowlog.streams.topology.graph.names import (
     CRON_SUFFIX,
     cron_topic,
@@ -420,20 +420,20 @@ def findings(admin, app):
     return advised_findings(topology, admin.inventory(topology))
 
 
-def test_a_migration_is_unfinished_until_each_task_has_walked_its_rows():
+def test_a_migration_is_unfinished_until_each_task_has_scanned_its_rows():
     admin, new = Bench(), spending(Cents, migrates=True).topology()
     old = admin.run(spending(Euros))
     inventory = admin.inventory(new)
-    [walk] = unfinished_walks(new, inventory.positions, inventory.definitions)
-    assert (walk.table, [*unfinished_walks(new, inventory.positions, [])]) == ("spent", [])
-    done, walking = (TaskPosition(migrations=migrations_id(new), walks=x) for x in ((), (walk,)))
-    assert [*unfinished_walks(new, {("in", 0): walking, ("gone", 0): walking}, [])] == [walk]
+    [scan] = unfinished_scans(new, inventory.positions, inventory.definitions)
+    assert (scan.table, [*unfinished_scans(new, inventory.positions, [])]) == ("spent", [])
+    done, scanning = (TaskPosition(migrations=migrations_id(new), scans=x) for x in ((), (scan,)))
+    assert [*unfinished_scans(new, {("in", 0): scanning, ("gone", 0): scanning}, [])] == [scan]
     for first, second, is_due in (
         (done, done, False),
-        (done, walking, True),
+        (done, scanning, True),
         (done, TaskPosition(), True),
     ):
-        positions = {("in", 0): first, ("in", 1): second, ("gone", 0): TaskPosition(walks=(walk,))}
+        positions = {("in", 0): first, ("in", 1): second, ("gone", 0): TaskPosition(scans=(scan,))}
         assert (is_migrating(new, positions), is_migrating(old, positions)) == (is_due, False)
 
 
@@ -454,9 +454,9 @@ def test_a_migration_is_refused_while_another_step_holds_old_rows(more, reason):
     assert [reason in one.message for one in found if one.code] == [True] * bool(reason)
 
 
-def test_code_that_cannot_finish_a_walk_is_refused():
+def test_code_that_cannot_finish_a_scan_is_refused():
     admin = Bench()
-    admin.run(spending(Euros), walks=(RowWalk("spent", "unknown"),))
+    admin.run(spending(Euros), scans=(TableScan("spent", "unknown"),))
     assert [one.subject for one in findings(admin, spending(Euros)) if one.code] == ["spent"]
 
 

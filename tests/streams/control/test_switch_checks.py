@@ -26,7 +26,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.serdes.windowed import session_serde
 from flowlog.streams.stored.changelog import INPUTS_KEY
-from flowlog.streams.stored.positions import NOTHING_READ, Backfill, DueResults, RowWalk
+from flowlog.streams.stored.positions import NOTHING_READ, Backfill, DueResults, TableScan
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.versions import FailedStep, MissedRange, PreviousVersion, Versions
 from flowlog.streams.topology.graph.names import cron_topic, definition_topic, failure_topic
@@ -86,7 +86,7 @@ def test_the_entry_of_a_switch_keeps_the_old_version_and_copies_the_kept_tables(
 
 
 def test_a_kept_table_that_the_live_version_has_changed_meanwhile_stops_the_switch():
-    admin, topology = both(walks=(RowWalk("a"),))
+    admin, topology = both(scans=(TableScan("a"),))
     with pytest.raises(StateError, match="a cannot keep its state"):
         switching(admin, topology, ["a"]).entry(Versions(next=2, kept=("a",)), VersionProgress())
 

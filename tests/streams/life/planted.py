@@ -6,7 +6,7 @@ from tests.streams.simulation.planted import Bug
 BUGS = {
     "a migration leaves the old rows in the changelog": (
         "migrate",
-        Bug("runtime.jobs.migration:RowWalks._migrate", "flushed.changelog +=", "_ ="),
+        Bug("runtime.jobs.migration:ScanHold._migrate", "flushed.changelog +=", "_ ="),
     ),
     "an index is kept although its function has changed": (
         "backfill_derived_table",
@@ -18,7 +18,7 @@ BUGS = {
     ),
     "a derived table's backfill skips a row": (
         "backfill_derived_table",
-        Bug("runtime.jobs.migration:RowWalks._fill", "for row in due]", "for row in due][1:]"),
+        Bug("runtime.jobs.migration:ScanHold._fill", "for row in due]", "for row in due][1:]"),
     ),
     "a switch does not delete the rows that are gone from a sink": (
         "rebuild",

@@ -307,9 +307,9 @@ class Story:
         cluster, events = self.simulation.cluster, defaultdict(list)
         secrets = {row.key(): row.value() for row in cluster.read("shop-orders-secrets")}
         for row in cluster.read(EVENTS):
-            era = sealed_events.era_in(dict(row.headers()))
-            if row.key().decode() not in self.erased or era:
-                secret = secrets[sealed_events.secret_name(row.key(), era)]
+            erasure_epoch = sealed_events.erasure_epoch_in(dict(row.headers()))
+            if row.key().decode() not in self.erased or erasure_epoch:
+                secret = secrets[sealed_events.secret_name(row.key(), erasure_epoch)]
                 plain, _ = sealed_events.unseal(secret, row.key(), row.value(), row.headers())
                 events[row.key().decode()].append(json.loads(plain))
         return events

@@ -9,7 +9,7 @@ import pytest
 import flowlog as fl
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.jobs import scans
-from flowlog.streams.runtime.jobs.migration import RowWalks
+from flowlog.streams.runtime.jobs.migration import ScanHold
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands
 from tests.streams.spending import Cents, Euros, amount, spending, to_cents
@@ -43,16 +43,16 @@ def deploy(simulation, app, workers=1):
     simulation.start_workers(workers)
 
 
-def disturb_walks(simulation):
-    """Kill workers within the commits of walks, beside the usual faults."""
+def disturb_scans(simulation):
+    """Kill workers within the commits of scans, beside the usual faults."""
     deaths = []
 
     def dies_at(point):
         tasks = (task for one in simulation.sessions() for task in one.tasks.running.values())
-        is_walking = any(
-            walk.cursor.count for task in tasks for walk in task.holds.of(RowWalks).pending
+        is_scanning = any(
+            scan.cursor.count for task in tasks for scan in task.holds.of(ScanHold).pending
         )
-        if dies := is_walking and len(deaths) < 3 and simulation.random.random() < 0.1:
+        if dies := is_scanning and len(deaths) < 3 and simulation.random.random() < 0.1:
             deaths.append(point)
             simulation.plan(1, lambda: simulation.start_workers(2))
         return dies
@@ -71,7 +71,7 @@ def test_each_row_is_migrated_once_with_at_least_once(seed):
     ) as simulation:
         start(simulation)
         deploy(simulation, app, workers=2)
-        disturb_walks(simulation)
+        disturb_scans(simulation)
         assert dict(spent.local.items()) == CENTS
 
 
@@ -86,7 +86,7 @@ def test_a_new_group_counts_each_migrated_row_once_under_traffic(seed):
         start(simulation)
         deploy(simulation, app, workers=2)
         order(simulation)
-        disturb_walks(simulation)
+        disturb_scans(simulation)
         assert dict(amounts.local.items()) == {key: 200 * n for key, n in ORDERS.items()}
         assert dict(counts.local.items()) == Counter(200 * n % 7 for n in ORDERS.values())
 

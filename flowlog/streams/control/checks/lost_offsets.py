@@ -32,7 +32,7 @@ from flowlog.streams.stored.positions import PLAIN_BYTES_MAX, TaskPosition, enco
 from flowlog.streams.topology.graph.names import INBOX
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
-from flowlog.streams.topology.upkeep.row_paths import has_walks
+from flowlog.streams.topology.upkeep.row_paths import has_scans
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
@@ -84,9 +84,9 @@ def recover_offsets(
     definition = next_definition(topology, inventory, inventory.topic_ids)
     record_definition(admin, topology.app, definition, inventory.definitions)
     now_ms = admin.clock.now_ms()
-    # The changelogs do not say how far a walk had come, so its task must not seem to have this code.
+    # The changelogs do not say how far a scan had come, so its task must not seem to have this code.
     ids = {
-        part: "" if has_walks(topology.sub_topology_of(part.topic)) else definition.id
+        part: "" if has_scans(topology.sub_topology_of(part.topic)) else definition.id
         for part in positions
     }
     metadata = {

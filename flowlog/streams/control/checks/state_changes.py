@@ -1,8 +1,6 @@
 """Checks whether new code can migrate an app's stored rows, and read its old records and events.
 
 It also tells which migrations are unfinished. It does no I/O.
-
-A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table.
 """
 
 from __future__ import annotations
@@ -14,9 +12,9 @@ from flowlog.streams.control.resources.findings import ChangeFinding, needs_reco
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import TopicPart
-from flowlog.streams.refusals import unfinished_walk, unknown_migration
-from flowlog.streams.stored.due_walks import due_migrations, due_walks, resumed_walk
-from flowlog.streams.stored.positions import RowWalk, TaskPosition, last_definition
+from flowlog.streams.refusals import unfinished_scan, unknown_migration
+from flowlog.streams.stored.due_scans import due_migrations, due_scans, resumed_scan
+from flowlog.streams.stored.positions import TableScan, TaskPosition, last_definition
 from flowlog.streams.topology.graph.former_lists import list_paths
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.graph.type_forms import misread_fields, removed_classes
@@ -33,7 +31,7 @@ from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.row_paths import (
     backfilled_steps,
     following_tables,
-    has_walks,
+    has_scans,
     migrations_id,
     stores_behind,
 )
@@ -61,28 +59,28 @@ def has_other_code(topology: Topology, positions: Mapping[TopicPart, TaskPositio
 def is_migrating(topology: Topology, positions: Mapping[TopicPart, TaskPosition]) -> bool:
     """Whether a store may hold rows of an earlier type."""
     topics = topology.source_topics() if migrations_id(topology) else ()
-    is_walking = any(
-        position.walks for (topic, _), position in positions.items() if topic in topics
+    is_scanning = any(
+        position.scans for (topic, _), position in positions.items() if topic in topics
     )
-    return is_walking or has_other_code(topology, positions)
+    return is_scanning or has_other_code(topology, positions)
 
 
-def unfinished_walks(
+def unfinished_scans(
     topology: Topology,
     positions: Mapping[TopicPart, TaskPosition],
     definitions: Iterable[Definition],
-) -> Iterator[RowWalk]:
-    """The walks that tasks have begun, and those that they will begin with this code."""
+) -> Iterator[TableScan]:
+    """The scans that tasks have begun, and those that they will begin with this code."""
     now = define(topology, {})
     by_id = {definition.id: definition for definition in definitions}
-    for sub_topology in filter(has_walks, topology.sub_topologies):
+    for sub_topology in filter(has_scans, topology.sub_topologies):
         for last in (
             position for part, position in positions.items() if part[0] in sub_topology.topics
         ):
-            yield from last.walks
+            yield from last.scans
             before, _ = last_definition([last], by_id.get)
             if before.stores:
-                yield from due_walks(sub_topology, before, now, last)
+                yield from due_scans(sub_topology, before, now, last)
 
 
 # Refusals
@@ -99,9 +97,9 @@ def row_problems(
         yield ChangeFinding.of(error, step_name)
     for last in (position for part, position in inventory.positions.items() if part[0] in topics):
         is_overtaken = bool(due) and last.migrations != migrations_id(topology)
-        for walk in last.walks:
-            if is_overtaken or resumed_walk(walk, before, now) is None:
-                yield ChangeFinding.of(unfinished_walk(walk.table), walk.table)
+        for scan in last.scans:
+            if is_overtaken or resumed_scan(scan, before, now) is None:
+                yield ChangeFinding.of(unfinished_scan(scan.table), scan.table)
     moved = {part.topic for part in inventory.foreign_offsets}
     for sub_topology, node in topology.stores():
         has_no_commit = node.name not in inventory.tables or moved.issuperset(sub_topology.topics)

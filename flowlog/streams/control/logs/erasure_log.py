@@ -63,8 +63,11 @@ class ErasureLog(ControlLog[Erasure | ErasureCut]):
         earlier = [erasure for erasure in self.requests if erasure.number < request.number]
         for name, topic in request.secrets.items():
             key = request.tables[name]
-            eras = [0, *(erasure.number for erasure in earlier if erasure.tables.get(name) == key)]
-            destroy_secrets(self._admin, topic, key, eras)
+            erasure_epochs = [
+                0,
+                *(erasure.number for erasure in earlier if erasure.tables.get(name) == key),
+            ]
+            destroy_secrets(self._admin, topic, key, erasure_epochs)
         ends = dict(request.ends)
         for topic, (topic_id, offsets) in paused_at.items():
             asked_id, asked = ends.get(topic, ("", ()))

@@ -1,7 +1,7 @@
 """Reads and destroys the secrets that encrypt the events of an erasable `app.aggregate`.
 
 Without its secret, a key's events cannot be read. `sealed_events` has the format.
-A key has one secret for each *era*: the number of its last erasure by `flowlog app forget`, or 0.
+A key has one secret for each erasure epoch: the number of its last erasure by `flowlog app forget`, or 0.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ class EventSecrets:
         self._next_offset = 0
         self._lock = threading.Lock()
 
-    def find(self, key: bytes, era: int) -> bytes:
+    def find(self, key: bytes, erasure_epoch: int) -> bytes:
         """The secret, or `DESTROYED`. Raises StateError, SECRET_MISSING, if the topic has neither."""
-        name = secret_name(key, era)
+        name = secret_name(key, erasure_epoch)
         if self._secrets.get(name) is None:
             self.read(until=name)
         if (secret := self._secrets.get(name)) is None:
@@ -48,9 +48,9 @@ class EventSecrets:
             )
         return secret
 
-    def is_destroyed(self, key: bytes, era: int) -> bool:
+    def is_destroyed(self, key: bytes, erasure_epoch: int) -> bool:
         """Whether the secret was destroyed, as of the last `read`."""
-        return self._secrets.get(secret_name(key, era)) == DESTROYED
+        return self._secrets.get(secret_name(key, erasure_epoch)) == DESTROYED
 
     def read(self, *, until: bytes = b"") -> None:
         """Read to the end of the topic, or until the secret of this name is known."""
@@ -66,7 +66,13 @@ class EventSecrets:
                     self._next_offset = reader.left[part].start if reader.left else ranges[part].end
 
 
-def destroy_secrets(admin: Admin, topic: str, key: bytes, eras: Iterable[int]) -> None:
+def destroy_secrets(admin: Admin, topic: str, key: bytes, erasure_epochs: Iterable[int]) -> None:
     """Overwrite a key's secrets. Compaction then removes their bytes."""
     now_ms = admin.clock.now_ms()
-    admin.append(topic, [(secret_name(key, era), DESTROYED, now_ms, None, None) for era in eras])
+    admin.append(
+        topic,
+        [
+            (secret_name(key, erasure_epoch), DESTROYED, now_ms, None, None)
+            for erasure_epoch in erasure_epochs
+        ],
+    )

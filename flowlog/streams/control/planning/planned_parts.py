@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple
 from flowlog.streams.control.checks.state_changes import migrated_tables
 from flowlog.streams.control.resources.findings import ChangeFinding
 from flowlog.streams.control.resources.inventory import Inventory
-from flowlog.streams.stored.due_walks import due_migrations
+from flowlog.streams.stored.due_scans import due_migrations
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.names import INBOX, changelog_topic
 from flowlog.streams.topology.graph.walks import in_order

@@ -305,7 +305,7 @@ def unfit_stores(topology: Topology, live: Inventory, kept: Collection[str]) -> 
         elif is_narrowed(old.stores[name], new.stores[name]):
             unfit.setdefault(name, "its type has changed")
     for position in live.positions.values():
-        if position.walks:
+        if position.scans:
             unfit |= dict.fromkeys(kept, "a migration or a backfill of the app is not complete")
         unfit |= {
             target: "its backfill is not complete"

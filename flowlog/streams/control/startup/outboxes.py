@@ -132,7 +132,7 @@ def _commits_of_aggregates(topology: Topology, positions: Positions) -> list[Tas
 
 def _may_split(position: TaskPosition) -> bool:
     """Whether no earlier release can start from a commit, and its task has no unfinished job."""
-    has_job = position.backfills or position.walks or position.due or position.unreported
+    has_job = position.backfills or position.scans or position.due or position.unreported
     return position.format >= OUTBOX_FORMAT and not has_job
 
 
@@ -254,7 +254,7 @@ def _part_of(task: SubTopology, olds: Sequence[TaskPosition]) -> TaskPosition:
         command_senders=tuple(sorted({name for old in olds for name in old.command_senders})),
         erasure=min(old.erasure for old in olds),
         layouts=max(old.layouts for old in olds),
-        walks=tuple({walk: None for old in olds for walk in old.walks if walk.table in stores}),
+        scans=tuple({scan: None for old in olds for scan in old.scans if scan.table in stores}),
         due=tuple({due: None for old in olds for due in old.due if due.step in steps}),
         resync=min(old.resync for old in olds),
         event_readers=event_readers(task),

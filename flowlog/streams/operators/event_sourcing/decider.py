@@ -266,15 +266,15 @@ class Decider(KeyedStates):
         origin = [(records.COMMAND_OFFSET, b"%d" % offset)]
         origin += [(records.ID, command_id)] if command_id else []
         origin += [(records.SENT_TO, copy_of)] if copy_of else []
-        era = self._keyring.era_of(key) if self._keyring else 0
-        origin += [(sealed.ERA, b"%d" % era)] if self._keyring else []
+        erasure_epoch = self._keyring.erasure_epoch_of(key) if self._keyring else 0
+        origin += [(sealed.ERASURE_EPOCH, b"%d" % erasure_epoch)] if self._keyring else []
         shared = [*origin, *_passed_on(headers)]
         chain = headers.get(records.CORRELATION_ID)
         shared += [] if self._outlet.has_event_ids() else [(records.ID_BY_COMMAND, b"")]
         for index, event in enumerate(events):
             version = before.version + 1 + index
             encoded = outcome.events[index]
-            own_id = event_id(topics.events, key, era, version, time_ms, headers)
+            own_id = event_id(topics.events, key, erasure_epoch, version, time_ms, headers)
             chain = chain or own_id
             tags = [(records.VERSION, b"%d" % version), *shared]
             tags += (records.EVENT_ID, own_id), (records.CORRELATION_ID, chain)
@@ -413,9 +413,9 @@ class Decider(KeyedStates):
 
     def _is_erased(self, key: bytes, message: Any) -> bool:
         """Whether it is an event or an outcome from before the key's last erasure."""
-        era = self._keyring.era_of(key) if self._keyring else 0
-        is_own = era > 0 and message.topic() != self._model.topics.commands
-        return is_own and sealed.era_in(dict(message.headers() or ())) < era
+        erasure_epoch = self._keyring.erasure_epoch_of(key) if self._keyring else 0
+        is_own = erasure_epoch > 0 and message.topic() != self._model.topics.commands
+        return is_own and sealed.erasure_epoch_in(dict(message.headers() or ())) < erasure_epoch
 
     def _sealed(
         self, key: bytes, version: int, event: bytes, tags: Headers, message: Any
@@ -428,7 +428,7 @@ class Decider(KeyedStates):
             return event, tags
         if (secret := self._ids.get(_SECRET)) is UNSET:
             secret = self._keep_secret(keyring.random_bytes(sealed.SECRET_BYTES))
-            name = sealed.secret_name(key, keyring.era_of(key))
+            name = sealed.secret_name(key, keyring.erasure_epoch_of(key))
             now_ms = self._outlet.wall_clock()
             self._outlet.send(self._model.secrets_topic, name, secret, now_ms, None, message)
         return sealed.seal(secret, keyring.random_bytes, key, version, event, tags)
@@ -437,13 +437,13 @@ class Decider(KeyedStates):
         key = message.key()
         stored = message.value()
         tags = message.headers()
-        if sealed.ERA not in headers:
+        if sealed.ERASURE_EPOCH not in headers:
             return replayed(message, stored, tags)
         if self._keyring is None:
             raise sealed.not_erasable(self._model.name)
         self._ids.begin(key, message.timestamp()[1])
         if (secret := self._ids.get(_SECRET)) is UNSET:
-            secret = self._keep_secret(self._keyring.find(key, sealed.era_in(headers)))
+            secret = self._keep_secret(self._keyring.find(key, sealed.erasure_epoch_in(headers)))
         return replayed(message, *sealed.unseal(secret, key, stored, tags))
 
     def _keep_secret(self, secret: bytes) -> bytes:

@@ -25,14 +25,19 @@ from .command_records import (
     ORIGIN,
     VERSION,
 )
-from .sealed_events import era_in
+from .sealed_events import erasure_epoch_in
 
 ID_BYTES_MAX: Final = 200
 """For a causation or correlation id from another Kafka client."""
 
 
 def event_id(
-    topic: str, key: bytes, era: int, version: int, time_ms: int, headers: Mapping[str, Any]
+    topic: str,
+    key: bytes,
+    erasure_epoch: int,
+    version: int,
+    time_ms: int,
+    headers: Mapping[str, Any],
 ) -> bytes:
     """The id of an event, as the text of a UUID. The time and the headers are its command's.
 
@@ -48,7 +53,9 @@ def event_id(
         command = b"cause " + causation_id
     else:
         command = b"time %d" % time_ms
-    return _uuid(b"%s %d %d %d %s %s" % (topic.encode(), era, version, len(key), key, command))
+    return _uuid(
+        b"%s %d %d %d %s %s" % (topic.encode(), erasure_epoch, version, len(key), key, command)
+    )
 
 
 def missing_ids(message: Any, headers: Mapping[str, Any]) -> list[tuple[str, bytes]]:
@@ -57,7 +64,9 @@ def missing_ids(message: Any, headers: Mapping[str, Any]) -> list[tuple[str, byt
         return []
     version = int(headers[VERSION])
     time_ms = message.timestamp()[1]
-    own_id = event_id(message.topic(), message.key(), era_in(headers), version, time_ms, headers)
+    own_id = event_id(
+        message.topic(), message.key(), erasure_epoch_in(headers), version, time_ms, headers
+    )
     return [(EVENT_ID, own_id), (CORRELATION_ID, own_id), (ID_BY_COMMAND, b"")]
 
 

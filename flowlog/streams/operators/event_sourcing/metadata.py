@@ -14,7 +14,7 @@ import msgspec
 from flowlog.streams.records import Headers
 
 from .command_records import METADATA
-from .sealed_events import ERA, SEALED_METADATA
+from .sealed_events import ERASURE_EPOCH, SEALED_METADATA
 
 METADATA_BYTES_MAX: Final = 8_000
 """As JSON. Each event of the command has a copy."""
@@ -59,7 +59,7 @@ def metadata_in(headers: Mapping[str, Any]) -> dict[str, str]:
 
 def without_erasable_metadata(headers: Headers) -> Headers:
     """The headers without the metadata, if they are those of an erasable aggregate's event."""
-    if ERA not in dict(headers):
+    if ERASURE_EPOCH not in dict(headers):
         return headers
     return [header for header in headers if header[0] != METADATA]
 

@@ -5,9 +5,10 @@
     an event's value:    nonce, 12 bytes | encrypted JSON | tag, 16 bytes
     authenticated too:   the event's version as text | ":" | the aggregate's key
     its metadata:        the same in the header `SEALED_METADATA`, with "metadata " before the version
-    a secret's record:   era as text | ":" | the aggregate's key  ->  32 bytes, or none once destroyed
+    a secret's record:   epoch as text | ":" | the aggregate's key  ->  32 bytes, or none once destroyed
 
-The era is the number of the key's last erasure, or 0. Events and outcomes have it in the header `ERA`.
+The erasure epoch is the number of the key's last erasure, or 0. Events and outcomes have it in the
+header `ERASURE_EPOCH`.
 
 An *erasure* is the removal of one key's data by `flowlog app forget`.
 """
@@ -22,7 +23,7 @@ from flowlog.streams.records import Headers
 
 from .command_records import METADATA, VERSION
 
-ERA: Final = "flowlog.secret"
+ERASURE_EPOCH: Final = "flowlog.secret"
 SEALED_METADATA: Final = "flowlog.sealed-metadata"
 DESTROYED: Final = b""
 """Not a delete, which compaction would remove: a destroyed secret must differ from a lost one."""
@@ -34,23 +35,23 @@ _OF_METADATA: Final = b"metadata "
 class Keyring(NamedTuple):
     """The functions that give a `Decider` the secrets for encrypting events.
 
-    era_of: returns the era in which a key is now.
-    find: returns the secret of a key and an era, or `DESTROYED`; see `EventSecrets.find`.
+    erasure_epoch_of: returns the erasure epoch in which a key is now.
+    find: returns the secret of a key and an erasure epoch, or `DESTROYED`; see `EventSecrets.find`.
     """
 
-    era_of: Callable[[bytes], int]
+    erasure_epoch_of: Callable[[bytes], int]
     find: Callable[[bytes, int], bytes]
     random_bytes: Callable[[int], bytes]
 
 
-def secret_name(key: bytes, era: int) -> bytes:
+def secret_name(key: bytes, erasure_epoch: int) -> bytes:
     """The key of a secret's record."""
-    return b"%d:%s" % (era, key)
+    return b"%d:%s" % (erasure_epoch, key)
 
 
-def era_in(headers: Mapping[str, Any]) -> int:
-    """The era of an event or an outcome. Those from before `erasable=True` have the first."""
-    return int(headers.get(ERA) or 0)
+def erasure_epoch_in(headers: Mapping[str, Any]) -> int:
+    """The erasure epoch of an event or an outcome. Those from before `erasable=True` have the first."""
+    return int(headers.get(ERASURE_EPOCH) or 0)
 
 
 def seal(

@@ -63,7 +63,7 @@ class WaitingRecords(TimeQueue[Waiting]):
             elif cause is None or type(cause) is TimerCause:
                 yield self._entry_of(record), _encode((encoded, None, cause))
             else:
-                message = ParkedMessage.of(cause, getattr(cause, "era", 0))
+                message = ParkedMessage.of(cause, getattr(cause, "erasure_epoch", 0))
                 yield self._entry_of(record), _encode((encoded, message, None))
 
     def _load(self, entry: Timed, value: bytes) -> Waiting:

@@ -302,7 +302,9 @@ class Sorter(Operator):
             held = _Held(headers, None, cause, encoded)
         else:
             held = _Held(
-                headers, message := ParkedMessage.of(cause, getattr(cause, "era", 0)), None
+                headers,
+                message := ParkedMessage.of(cause, getattr(cause, "erasure_epoch", 0)),
+                None,
             )
             if encoded != message.value_bytes:
                 held.value = encoded

@@ -31,8 +31,8 @@ RECORD_MAX_BYTES: Final = 500_000
 class ParkedMessage(StoredMessage, array_like=True):
     """A copy of the Kafka message that a record came from, while the record waits in a store."""
 
-    era: int
-    """See `EraMessage`."""
+    erasure_epoch: int
+    """See `EpochMessage`."""
 
 
 class _Parked(msgspec.Struct, array_like=True):
@@ -114,8 +114,8 @@ class ParkedRecords:
         if self._serde is None or hasattr(cause, "letter"):  # A replay needs its dead letter.
             raise TypeError("the record could not be read again")
         has_message = source_message(cause) is not None
-        era = getattr(cause, "era", 0)
-        message = ParkedMessage.of(cause, era) if has_message else None
+        erasure_epoch = getattr(cause, "erasure_epoch", 0)
+        message = ParkedMessage.of(cause, erasure_epoch) if has_message else None
         encoded = None if value is None else self._serde.encode(whole_value(value))
         timer = None if message else cause
         parked = _Parked(

@@ -24,7 +24,7 @@ class Batcher:
         self._pool = pool
         self._size = caller.step.options.batch or 1
         self._within_s = 0 if pool.is_test else caller.step.options.within_ms / 1000
-        self._lane = None if caller.step.ordered == "none" else caller.task
+        self._ordering_key = None if caller.step.ordered == "none" else caller.task
         self._waiting: list[Call] = []
         self._since_s = 0.0
         """When the first waiting record came."""
@@ -44,7 +44,9 @@ class Batcher:
 
     def maybe_flush(self, *, may_grow: bool) -> None:
         """Start a batch that is not full, unless it should wait. Behind another it goes on growing."""
-        is_behind = self._lane is not None and self._last is not None and not self._last.is_done
+        is_behind = (
+            self._ordering_key is not None and self._last is not None and not self._last.is_done
+        )
         if self._waiting and not is_behind:
             is_due = self._pool.now_s() >= self._since_s + self._within_s
             if is_due or not may_grow:
@@ -60,7 +62,7 @@ class Batcher:
         calls = []
         for start in range(0, len(members), self._size):
             batch_members = members[start : start + self._size]
-            self._last = Call(self._caller, self._lane, (), members=batch_members)
+            self._last = Call(self._caller, self._ordering_key, (), members=batch_members)
             calls.append(self._last)
             for member in batch_members:
                 member.batch = self._last

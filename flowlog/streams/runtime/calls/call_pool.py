@@ -3,10 +3,8 @@
 The loop also holds the app's resources, and waits for the plain functions that run in threads.
 
 Each step has `concurrency` places, shared by the worker's tasks in turn. A call starts as soon as a
-place is free and the calls before it in its lane have ended. The task thread hands calls in and reads
+place is free and the earlier calls of its ordering key have ended. The task thread hands calls in and reads
 `Call.is_done`; it never waits here, except before it gives up tasks.
-
-A *lane* is a sequence of calls that must run one after the other, such as those of one key.
 
 While too many bytes of a task's results wait, the step is *throttled* in that task: it runs one call at
 a time, the oldest first, so that the results can leave in the end.
@@ -84,10 +82,10 @@ class Caller:
 
 @dataclass(eq=False, slots=True)
 class Call:
-    """One call of a step. Calls in the same `lane` run one after the other; None is no lane."""
+    """One call of a step. Calls with the same `ordering_key` run one after the other, unless it is None."""
 
     caller: Caller
-    lane: Hashable | None
+    ordering_key: Hashable | None
     arguments: tuple[Any, ...]
     members: Sequence[Call] = ()
     """For a batch, the calls that stand for its records. They get its results, and end with it."""
@@ -150,15 +148,15 @@ class _Places:
     free_count: int
     ready: dict[Caller, list[tuple[int, Call]]] = field(default_factory=dict)
     """For each task, a heap of the calls that only wait for a place, oldest first."""
-    lanes: dict[Hashable, deque[tuple[int, Call]]] = field(default_factory=dict)
-    """The lanes in use, with the calls that wait behind the first."""
+    ordering_keys: dict[Hashable, deque[tuple[int, Call]]] = field(default_factory=dict)
+    """The ordering keys in use, with the calls that wait behind the first."""
 
     def add(self, number: int, call: Call) -> None:
-        if call.lane in self.lanes:
-            self.lanes[call.lane].append((number, call))
+        if call.ordering_key in self.ordering_keys:
+            self.ordering_keys[call.ordering_key].append((number, call))
             return
-        if call.lane is not None:
-            self.lanes[call.lane] = deque()
+        if call.ordering_key is not None:
+            self.ordering_keys[call.ordering_key] = deque()
         heappush(self.ready.setdefault(call.caller, []), (number, call))
 
     def take(self) -> Call | None:
@@ -177,16 +175,16 @@ class _Places:
         return call
 
     def leave(self, call: Call) -> None:
-        """A call that was taken has ended, so the next of its lane is ready."""
+        """A call that was taken has ended, so the next of its ordering key is ready."""
         call.caller.running_count -= 1
-        if call.lane is None:
+        if call.ordering_key is None:
             return
-        if behind := self.lanes[call.lane]:
+        if behind := self.ordering_keys[call.ordering_key]:
             entry = behind.popleft()
             _, next_call = entry
             heappush(self.ready.setdefault(next_call.caller, []), entry)
         else:
-            del self.lanes[call.lane]
+            del self.ordering_keys[call.ordering_key]
 
 
 class _DebuggedLoop(asyncio.SelectorEventLoop):
@@ -267,7 +265,7 @@ class CallPool:
             self._started_loop().call_soon_threadsafe(self._add, calls)
 
     def cancel(self, calls: Sequence[Call]) -> None:
-        """Give up calls. One that is running keeps its lane until it has ended.
+        """Give up calls. One that is running keeps its ordering key until it has ended.
 
         A batch is given up with the last of its members.
         """
@@ -306,7 +304,7 @@ class CallPool:
             raise error
 
     def has_free_place(self, step: CallingNode) -> bool:
-        """Whether a call in a free lane would start at once."""
+        """Whether a call with a free ordering key would start at once."""
         places = self._places.get(step)
         return places is None or places.free_count > 0
 
@@ -495,7 +493,7 @@ class CallPool:
         """Cancel all calls and the asyncio tasks that steps have started, then stop the loop."""
         for places in self._places.values():
             places.ready.clear()
-            for behind in places.lanes.values():
+            for behind in places.ordering_keys.values():
                 behind.clear()
         for worker in self._workers:
             self._cancel_worker(worker)

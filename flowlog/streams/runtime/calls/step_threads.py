@@ -31,7 +31,8 @@ class StepThreads:
     async def run(self, function: Callable[[], Any], timeout_s: float | None) -> Outcome | None:
         """What the function returned or raised; None after the timeout, and then it goes on.
 
-        If cancelled, it still waits for the function: the next call of its lane must not overlap it.
+        If cancelled, it still waits for the function: the next call of its ordering key must not
+        overlap it.
         """
         job: Future[Outcome] = Future()
         self._jobs.put((job, function))

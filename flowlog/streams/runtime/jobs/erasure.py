@@ -14,7 +14,7 @@ from typing import Any
 from flowlog.client.offsets import Partition
 from flowlog.streams.control.logs.erasure_log import ErasureLog, input_ends, partitions_behind
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.steps.old_records import take_eras
+from flowlog.streams.runtime.steps.old_records import take_erasure_epochs
 from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.erased_keys import ErasedKeys
@@ -50,7 +50,7 @@ class ErasureHold(TaskHold):
 
     def receive(self, topic: str, messages: Sequence[Any]) -> Sequence[Any]:
         is_tagged = self.has_erasures and topic not in self.task.external_topics
-        return take_eras(messages) if is_tagged else messages
+        return take_erasure_epochs(messages) if is_tagged else messages
 
     def position_fields(self) -> Mapping[str, Any]:
         return {"erasure": self.progress}
@@ -188,7 +188,7 @@ class ErasureJob(Job[ErasureHold]):
         erased = self._erased
         is_live = self._session_context.guard.role.is_live
         progress = hold.progress
-        goal = ErasureProgress(erased.current_era, has_paused=True)
+        goal = ErasureProgress(erased.current_erasure_epoch, has_paused=True)
         if (request := erased.in_progress) and is_live:
             # A task behind a repartition topic pauses at once if it makes calls. Otherwise a hanging
             # call could keep it from pausing, while all other tasks wait for it.
@@ -197,7 +197,7 @@ class ErasureJob(Job[ErasureHold]):
                 request.number, pauses_at_once or request.number == self._deleted_number
             )
         is_behind = goal.number > 0 and hold.task.committed_position.erasure < goal
-        has_no_cut = progress.has_paused and progress.number > erased.current_era
+        has_no_cut = progress.has_paused and progress.number > erased.current_erasure_epoch
         is_unknown = progress.number > _last_number(erased.requests)
         hold.goal = goal
         if not is_behind:

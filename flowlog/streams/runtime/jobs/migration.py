@@ -1,9 +1,7 @@
 """After a code change, scans a task's stored rows to migrate them, or to backfill from a table.
 
-Such scans are called *walks*, and the task begins with them.
-
-Until they end, the task takes no input and its time stands still, so each row is read exactly once.
-Each batch is committed together with the walk's cursor.
+The task begins with these scans. Until they end, the task takes no input and its time stands still, so
+each row is read exactly once. Each batch is committed together with the scan's cursor.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, Flushed, unpack_timestamps
-from flowlog.streams.stored.positions import RowWalk, TaskPosition
+from flowlog.streams.stored.positions import TableScan, TaskPosition
 from flowlog.streams.topology.graph.migrations import migrating_decoder
 from flowlog.streams.topology.graph.nodes import Node, StoreNode, UserStateNode
 from flowlog.streams.topology.upkeep.row_paths import following_tables, stores_behind, target_name
@@ -33,17 +31,19 @@ from .scans import RowScan, StoredRows
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
-class RowWalks(TaskHold):
+class ScanHold(TaskHold):
     """A task's pending scans of stored rows, for migrations and backfills.
 
     It holds the input, the time and the queries, each as of the last commit.
     """
 
-    def __init__(self, task: Task, walks: Sequence[RowWalk]) -> None:
+    def __init__(self, task: Task, scans: Sequence[TableScan]) -> None:
         super().__init__(task)
         self._tables = {node.name: node for node in task.sub_topology.stores}
-        known = (walk for walk in walks if walk.table in self._tables)
-        self.pending = [walk for walk in known if walk.migration or self._steps(walk)]
+        known = (table_scan for table_scan in scans if table_scan.table in self._tables)
+        self.pending = [
+            table_scan for table_scan in known if table_scan.migration or self._steps(table_scan)
+        ]
         """The first one is running."""
         self.holds_input = bool(self.pending)
         self._scan: RowScan | None = None
@@ -55,22 +55,24 @@ class RowWalks(TaskHold):
 
     def start(self) -> None:
         self.written()
-        for name in {walk.table for walk in self.pending}:
+        for name in {table_scan.table for table_scan in self.pending}:
             self._mute_waiting_groups(self._tables[name], self.pending)
 
     def position_fields(self) -> Mapping[str, Any]:
-        return {"walks": tuple(self.pending)}
+        return {"scans": tuple(self.pending)}
 
     def written(self) -> None:
         if not self.holds_input:
             return
         self.holds_input = self.holds_time = bool(self.pending)
-        tables = [self._tables[walk.table] for walk in self.pending if walk.migration]
+        tables = [
+            self._tables[table_scan.table] for table_scan in self.pending if table_scan.migration
+        ]
         self.holds_steps = bool(tables)
         tables += [
             node
-            for walk in self.pending
-            for step in self._steps(walk)
+            for table_scan in self.pending
+            for step in self._steps(table_scan)
             for node in stores_behind(step)
         ]
         self.incomplete = frozenset(
@@ -86,30 +88,30 @@ class RowWalks(TaskHold):
             ProcessingError: a step raised and its policy is to stop.
         """
         task = self.task
-        walk = self.pending[0]
+        table_scan = self.pending[0]
         scan = self._scan
         self._scan = None  # After an error, the batch is read again.
-        scan = (self._migrate if walk.migration else self._fill)(walk, scan, is_over)
+        scan = (self._migrate if table_scan.migration else self._fill)(table_scan, scan, is_over)
         task.progress.needs_commit = True
         if scan.is_done:
-            done = "migrated" if walk.migration else "passed on"
-            log.info("%s: task %s has %s the rows of %s", task.app, task.id, done, walk.table)
+            done = "migrated" if table_scan.migration else "passed on"
+            log.info("%s: task %s has %s the rows of %s", task.app, task.id, done, table_scan.table)
             del self.pending[0]
             self._emit = None
         else:
-            self.pending[0] = replace(walk, cursor=scan.cursor)
+            self.pending[0] = replace(table_scan, cursor=scan.cursor)
             self._scan = scan
 
-    def _migrate(self, walk: RowWalk, scan: RowScan | None, is_over: IsOver) -> RowScan:
+    def _migrate(self, table_scan: TableScan, scan: RowScan | None, is_over: IsOver) -> RowScan:
         task = self.task
-        node = self._tables[walk.table]
+        node = self._tables[table_scan.table]
         flushed = Flushed()
         assert isinstance(node, UserStateNode), node.name
-        first = [migration.id for migration in node.migrations].index(walk.migration)
+        first = [migration.id for migration in node.migrations].index(table_scan.migration)
         decode = migrating_decoder(node.name, node.migrations[first:])
         encode = node.stored_serde(task.app, task.pipeline.list_paths.get(node.name, ())).encode
         layout = node.layout
-        scan = scan or RowScan(task.stores[node.name], walk.cursor, *layout.states)
+        scan = scan or RowScan(task.stores[node.name], table_scan.cursor, *layout.states)
 
         def convert(rows: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
             try:
@@ -130,14 +132,14 @@ class RowWalks(TaskHold):
         task.pipeline.migrated[node.name] = flushed
         return scan
 
-    def _fill(self, walk: RowWalk, scan: RowScan | None, is_over: IsOver) -> RowScan:
+    def _fill(self, table_scan: TableScan, scan: RowScan | None, is_over: IsOver) -> RowScan:
         task = self.task
-        node = self._tables[walk.table]
+        node = self._tables[table_scan.table]
         if self._emit is None:
-            self._emit = task.bind_rows(node, self._steps(walk))
+            self._emit = task.bind_rows(node, self._steps(table_scan))
             self._mute_waiting_groups(node, self.pending[1:])
         rows = StoredRows(node, task.stores[node.name])
-        scan = scan or rows.scan(walk.cursor)
+        scan = scan or rows.scan(table_scan.cursor)
         due = (
             (key, stored)
             for key, stored in scan.batch(is_over)
@@ -146,35 +148,41 @@ class RowWalks(TaskHold):
         self._emit([rows.update(*row) for row in due])
         return scan
 
-    def _steps(self, walk: RowWalk) -> list[Node]:
+    def _steps(self, table_scan: TableScan) -> list[Node]:
         return [
             child
-            for child in self._tables[walk.table].children
-            if target_name(child) in walk.targets
+            for child in self._tables[table_scan.table].children
+            if target_name(child) in table_scan.targets
         ]
 
-    def _mute_waiting_groups(self, table: StoreNode, walks: Sequence[RowWalk]) -> None:
-        """An earlier walk may change the table. A group must not retract rows that it has not had yet."""
+    def _mute_waiting_groups(self, table: StoreNode, scans: Sequence[TableScan]) -> None:
+        """An earlier scan may change the table. A group must not retract rows that it has not had yet."""
         if not table.emits_old_values:
             return
-        waiting = (walk for walk in walks if walk.table == table.name and not walk.cursor.count)
-        muted = {step for walk in waiting for step in self._steps(walk) if step.carries_rows}
+        waiting = (
+            table_scan
+            for table_scan in scans
+            if table_scan.table == table.name and not table_scan.cursor.count
+        )
+        muted = {
+            step for table_scan in waiting for step in self._steps(table_scan) if step.carries_rows
+        }
         others = [step for step in table.children if step not in muted]
         self.task.pipeline.set_follower(table, self.task.bind_rows(table, others))
 
 
-class MigrationJob(Job[RowWalks]):
-    """The job that advances the tasks' walks, with a commit for each batch."""
+class MigrationJob(Job[ScanHold]):
+    """The job that advances the tasks' scans, with a commit for each batch."""
 
     name = "a migration"
 
-    def join(self, task: Task, last: TaskPosition) -> RowWalks:
-        return RowWalks(task, last.walks)
+    def join(self, task: Task, last: TaskPosition) -> ScanHold:
+        return ScanHold(task, last.scans)
 
-    def poll(self, holds: Sequence[RowWalks]) -> Sequence[RowWalks]:
+    def poll(self, holds: Sequence[ScanHold]) -> Sequence[ScanHold]:
         return [hold for hold in holds if hold.holds_input]
 
-    def need(self, hold: RowWalks) -> Need | None:
+    def need(self, hold: ScanHold) -> Need | None:
         if not hold.pending:
             return None
         with self._asking_cluster():
@@ -183,7 +191,7 @@ class MigrationJob(Job[RowWalks]):
                 return Need.COMMIT
         return None
 
-    def step(self, hold: RowWalks, is_over: IsOver) -> bool:
+    def step(self, hold: ScanHold, is_over: IsOver) -> bool:
         with self._steps.calling(hold.task):
             hold.advance(is_over)
         return True

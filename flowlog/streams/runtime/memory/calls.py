@@ -34,13 +34,15 @@ class SteppedCalls(CallPool):
         for _ in calls:
             while not self._ended.acquire(timeout=CHECK_S):
                 super().check()
-        lane_ends_s = {(call.caller.step, call.lane): end_s for end_s, call in self._hidden}
+        last_ends_s = {(call.caller.step, call.ordering_key): end_s for end_s, call in self._hidden}
         for call in calls:
             call.duration_s = self._machine.call_s()
             end_s = self._clock.monotonic_s() + call.duration_s
-            if call.lane is not None:  # It must not end before the earlier calls of its lane.
-                lane = call.caller.step, call.lane
-                end_s = lane_ends_s[lane] = max(end_s, lane_ends_s.get(lane, end_s))
+            if (
+                call.ordering_key is not None
+            ):  # It must not end before the earlier calls of its ordering key.
+                ordering_key = call.caller.step, call.ordering_key
+                end_s = last_ends_s[ordering_key] = max(end_s, last_ends_s.get(ordering_key, end_s))
             self._hidden.append((end_s, call))
         self.check()
 

@@ -78,7 +78,7 @@ class StepInputs:
         kept = StepInput(
             self._app, topic, self._partition, "" if step is None else step.replay_role
         )
-        kept = replace(kept, era=getattr(message, "era", 0))
+        kept = replace(kept, era=getattr(message, "erasure_epoch", 0))
         if step is not None and step.public_name != step.name:
             kept = replace(kept, part=step.name)
         if type(message) is LetterMessage and (first := message.letter.input):

@@ -12,8 +12,6 @@ with each commit. If it cannot store them, the whole task waits until the queue 
 
 `LookAhead` starts calls for messages that the task has buffered, but not taken. A commit stores their
 results too (`keep_results`), so that a restart need not call again (`recall`).
-
-A *lane* is a sequence of calls that must run one after the other, such as those of one key.
 """
 
 from __future__ import annotations
@@ -200,10 +198,10 @@ class AsyncStage(CallQueue):
                 item.trace = tools.traces.context_of(self.node, key, message)
             values = (item,)
         elif TRAIL.calls_left and self.may_suspend:  # A crash report names the message.
-            return Call(self.caller, self._lane(key), values, message=message)
-        return Call(self.caller, self._lane(key), values)
+            return Call(self.caller, self._ordering_key(key), values, message=message)
+        return Call(self.caller, self._ordering_key(key), values)
 
-    def _lane(self, key: bytes | None) -> Hashable | None:
+    def _ordering_key(self, key: bytes | None) -> Hashable | None:
         if self._ordered == "partition":
             return self.caller.task
         return None if key is None or self._ordered == "none" else (self.caller.task, key)
@@ -295,15 +293,17 @@ class AsyncStage(CallQueue):
     def keep_results(self, calls: Iterable[tuple[Any, Call]]) -> None:
         """Have the next commit store the results for these messages, which the task has not taken.
 
-        A call that has failed is made again, and so must the later ones of its lane be.
+        A call that has failed is made again, and so must the later ones of its ordering key be.
         """
-        repeated_lanes: set[Hashable] = set()
+        repeated_ordering_keys: set[Hashable] = set()
         for message, call in calls:
             if message.offset() in self._kept:
                 continue
-            is_kept = call.lane not in repeated_lanes and self._keep_result(message, call)
-            if not is_kept and call.lane is not None:
-                repeated_lanes.add(call.lane)
+            is_kept = call.ordering_key not in repeated_ordering_keys and self._keep_result(
+                message, call
+            )
+            if not is_kept and call.ordering_key is not None:
+                repeated_ordering_keys.add(call.ordering_key)
 
     def _keep_result(self, message: Any, call: Call) -> bool:
         if not call.is_done or call.is_cancelled or isinstance(call.result, BaseException):

@@ -129,7 +129,7 @@ class CallLog:
         message = None
         source = record.source
         if source is not None:
-            message = ParkedMessage.of(cause, getattr(cause, "era", 0))
+            message = ParkedMessage.of(cause, getattr(cause, "erasure_epoch", 0))
             if may_share_message and source.stored_with != record.number:
                 message.value_bytes = None
         stored = StoredRecord(

@@ -1,9 +1,11 @@
 """After `flowlog app forget`, keeps a key's earlier records out of a task's stores and stream sinks.
 
-A record's *era* is the number of the last erasure before it.
+A record's erasure epoch is the number of the last erasure before it.
 
-In a repartition topic, a record's offset does not tell its era. So the writer adds the header `ERA_HEADER`
-where the era may matter, and the reader takes it off. A record without the header has era 0.
+In a repartition topic, a record's offset does not tell its erasure epoch. So the writer adds the header
+`ERASURE_EPOCH_HEADER` where the erasure epoch may matter, and the reader takes it off. A record without
+the header has erasure
+epoch 0.
 """
 
 from __future__ import annotations
@@ -31,18 +33,18 @@ from flowlog.streams.topology.upkeep.key_lineage import rekeyed_for_sinks, strea
 
 log: Final = logging.getLogger("flowlog.streams.erasure")
 
-ERA_HEADER: Final = "flowlog.era"
+ERASURE_EPOCH_HEADER: Final = "flowlog.era"
 _NOT_CALLED: Final = "no calls are made for %d events of erased keys in %s"
 
 
-class EraMessage:
-    """A message of a repartition topic, without the header that has its era."""
+class EpochMessage:
+    """A message of a repartition topic, without the header that has its erasure epoch."""
 
-    __slots__ = ("_message", "era")
+    __slots__ = ("_message", "erasure_epoch")
 
-    def __init__(self, message: Any, era: int) -> None:
+    def __init__(self, message: Any, erasure_epoch: int) -> None:
         self._message = message
-        self.era = era
+        self.erasure_epoch = erasure_epoch
 
     def headers(self) -> Any:
         return self._message.headers()[:-1] or None
@@ -51,12 +53,12 @@ class EraMessage:
         return getattr(self._message, name)
 
 
-def take_eras(messages: Sequence[Any]) -> Sequence[Any]:
+def take_erasure_epochs(messages: Sequence[Any]) -> Sequence[Any]:
     """The messages of a repartition topic as the steps get them."""
     tagged = {
-        index: EraMessage(message, int(headers[-1][1]))
+        index: EpochMessage(message, int(headers[-1][1]))
         for index, message in enumerate(messages)
-        if (headers := message.headers()) and headers[-1][0] == ERA_HEADER
+        if (headers := message.headers()) and headers[-1][0] == ERASURE_EPOCH_HEADER
     }
     # Native code takes a list to have only native messages.
     return (
@@ -87,11 +89,12 @@ class OldRecords:
         """The messages of an outbox, except the events that the aggregate has erased since."""
         if not (keys := self._erased.by_store.get(self.aggregate)):
             return messages
-        era_of = self._erased.era_of
+        erasure_epoch_of = self._erased.erasure_epoch_of
         kept = tuple(
             message
             for message in messages
-            if (erased := keys.get(message.key())) is None or era_of(message) >= erased.number
+            if (erased := keys.get(message.key())) is None
+            or erasure_epoch_of(message) >= erased.number
         )
         if len(kept) < len(messages):
             log.warning(_NOT_CALLED, len(messages) - len(kept), self._input, extra=RARELY)
@@ -122,7 +125,7 @@ class OldRecords:
         time_ms = row[ROW_TIMESTAMP]
         message = row[ROW_MESSAGE]
         if node.events and message.topic() not in self._commands:
-            return False  # Its events and outcomes name their era.
+            return False  # Its events and outcomes name their erasure epoch.
         return erased is not None and (
             key in self.deleting or self._erased.is_old(erased, message, time_ms)
         )
@@ -130,12 +133,12 @@ class OldRecords:
     def is_old_failure(self, step: Node | None, key: bytes | None, message: Any) -> bool:
         """Whether a record that has failed belongs to an erased key, and must leave no dead letter."""
         erased = self._erased
-        return bool(erased.requests) and erased.era_of(message) < erased.erasure_of_letter(
-            step, key, message
-        )
+        return bool(erased.requests) and erased.erasure_epoch_of(
+            message
+        ) < erased.erasure_of_letter(step, key, message)
 
     def before_send(self, topic: str, rows: list[OutRow]) -> None:
-        """Drop the old results among a sink's rows, or add eras to those of a repartition topic."""
+        """Drop the old results among a sink's rows, or add erasure epochs to those of a repartition topic."""
         if keys := self._erased.by_sink_topic.get(topic):
             end = self._key_ends[topic]
             is_old = self._erased.is_old
@@ -157,14 +160,14 @@ class OldRecords:
         if topic in self._commands and self.aggregate:
             # So would that of a call for any event from before the erasure, however late it ends.
             keys = self._erased.by_store.get(self._aggregates[topic], {})
-            era_of = self._erased.era_of
+            erasure_epoch_of = self._erased.erasure_epoch_of
             rows[:] = [
                 row
                 for row in rows
                 if (erased := keys.get(row[OUT_KEY] or b"")) is None
-                or era_of(row[OUT_MESSAGE].message) >= erased.number
+                or erasure_epoch_of(row[OUT_MESSAGE].message) >= erased.number
             ]
-        self._add_eras(topic, rows)
+        self._add_erasure_epochs(topic, rows)
 
     @cached_property
     def _aggregates(self) -> dict[str, str]:
@@ -184,7 +187,7 @@ class OldRecords:
     def _rekeyed(self) -> set[str]:
         return rekeyed_for_sinks(self._topology)
 
-    def _add_eras(self, topic: str, rows: list[OutRow]) -> None:
+    def _add_erasure_epochs(self, topic: str, rows: list[OutRow]) -> None:
         if not self._erased.cuts or (writer := self._writers.get(topic)) is None:
             return
         # Behind one more change of keys, any record may turn out to belong to an erased key.
@@ -198,11 +201,13 @@ class OldRecords:
             or any(not written.node.carries_rows for written in later)
         )
         keys = self._erased.by_key
-        era_of = self._erased.era_of
+        erasure_epoch_of = self._erased.erasure_epoch_of
         for index, row in enumerate(rows):
-            if (takes_all or row[OUT_KEY] in keys) and (era := era_of(row[OUT_MESSAGE])):
+            if (takes_all or row[OUT_KEY] in keys) and (
+                erasure_epoch := erasure_epoch_of(row[OUT_MESSAGE])
+            ):
                 rows[index] = (
                     *row[:OUT_HEADERS],
-                    [*(row[OUT_HEADERS] or ()), (ERA_HEADER, b"%d" % era)],
+                    [*(row[OUT_HEADERS] or ()), (ERASURE_EPOCH_HEADER, b"%d" % erasure_epoch)],
                     row[OUT_MESSAGE],
                 )

@@ -54,7 +54,7 @@ from .batch_ways import ColumnWay, FrameWay, writers_of
 from .building import OperatorStages
 from .call_queue import CallTools
 from .lifecycle import Lifecycle
-from .old_records import OldRecords, take_eras
+from .old_records import OldRecords, take_erasure_epochs
 from .stages import OperatorStage, TaskStage, delayed_ms
 from .state_calls import StateCallStage
 from .step_times import StepTimes
@@ -279,7 +279,9 @@ class Pipeline:
         def deliver(deliveries: Sequence[Delivery]) -> None:
             for exchange, messages in deliveries:
                 runs[exchange](
-                    take_eras(messages) if self._task_context.erased.requests else messages
+                    take_erasure_epochs(messages)
+                    if self._task_context.erased.requests
+                    else messages
                 )
 
         self._followers[self.sub_topology.stages[0].node] = deliver

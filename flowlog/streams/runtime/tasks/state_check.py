@@ -28,15 +28,20 @@ from flowlog.streams.refusals import (
     replaced,
     state_type_changed,
     unfinished_results,
-    unfinished_walk,
+    unfinished_scan,
     unknown_migration,
 )
 from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.stored.changelog import start_over
-from flowlog.streams.stored.due_walks import due_walks, resumed_walk
-from flowlog.streams.stored.positions import RowWalk, TaskPosition, decode_position, last_definition
+from flowlog.streams.stored.due_scans import due_scans, resumed_scan
+from flowlog.streams.stored.positions import (
+    TableScan,
+    TaskPosition,
+    decode_position,
+    last_definition,
+)
 from flowlog.streams.topology.graph.names import placement_topic
 from flowlog.streams.topology.graph.nodes import StoreNode, UserStateNode
 from flowlog.streams.topology.identity.definition import (
@@ -66,7 +71,7 @@ class Start:
     moved: topics whose offsets the app did not commit itself, or that have none.
     tables: by topic, those that the app had when it last committed its offset.
     definition: what its stores were last committed with, where that is known.
-    walks: the scans of stored rows that it has begun, and those that are due.
+    scans: those of stored rows that it has begun, and those that are due.
     """
 
     stores: dict[str, Store]
@@ -76,7 +81,7 @@ class Start:
     moved: frozenset[str]
     tables: Mapping[str, Collection[str]]
     definition: Definition = field(default_factory=Definition)
-    walks: tuple[RowWalk, ...] = ()
+    scans: tuple[TableScan, ...] = ()
 
     def has_skipped(self, table: str, read: Collection[str]) -> bool:
         """Whether a version without this table has run since it read these topics."""
@@ -156,8 +161,8 @@ class StateCheck:
         """See `Start.definition`. Raises ClientError if the definition log cannot be read."""
         return last_definition(positions, self._find_definition)[0]
 
-    def with_walks(self, task_id: TaskId, start: Start) -> Start:
-        """Add the walks that the code makes due. Call it when the stores are restored.
+    def with_scans(self, task_id: TaskId, start: Start) -> Start:
+        """Add the scans that the code makes due. Call it when the stores are restored.
 
         Raises:
             StateError: the code does not fit the task's migrations, or its rows.
@@ -168,13 +173,13 @@ class StateCheck:
         before = start.definition
         for node in sub_topology.stores:
             self._check_migrated(node, before.stores.get(node.name), start.stores[node.name])
-        begun = [resumed for walk in last.walks if (resumed := resumed_walk(walk, before, now))]
-        due = due_walks(sub_topology, before, now, last, self._topology.refilled)
-        due = [walk for walk in due if _has_rows(start.stores[walk.table])]
-        if len(begun) < len(last.walks) or (begun and any(walk.migration for walk in due)):
-            raise unfinished_walk(last.walks[0].table)
-        # The due work of the views' task is in its stores, and its new steps get no row before their walk.
-        if last.due and any(walk.migration or not sub_topology.exchanges for walk in due):
+        begun = [resumed for scan in last.scans if (resumed := resumed_scan(scan, before, now))]
+        due = due_scans(sub_topology, before, now, last, self._topology.refilled)
+        due = [scan for scan in due if _has_rows(start.stores[scan.table])]
+        if len(begun) < len(last.scans) or (begun and any(scan.migration for scan in due)):
+            raise unfinished_scan(last.scans[0].table)
+        # The due work of the views' task is in its stores, and its new steps get no row before their scan.
+        if last.due and any(scan.migration or not sub_topology.exchanges for scan in due):
             raise unfinished_results(last.due[0].step)
         for node in sub_topology.stores:
             is_new = start.position and node.name not in last.stores
@@ -184,7 +189,7 @@ class StateCheck:
                     raise missed_erasure(self._topology.app, node.name, changelog)
                 if node.backfill and node.follows_rows:
                     raise cannot_backfill(node.name, "it has rows of an earlier run", [changelog])
-        return replace(start, walks=(*begun, *due))
+        return replace(start, scans=(*begun, *due))
 
     def _check_migrated(self, node: StoreNode, old: StoreDefinition | None, store: Store) -> None:
         """A worker with other migrations may have had the task since this worker's start checks."""
@@ -195,7 +200,7 @@ class StateCheck:
         elif old.retired != new.retired:
             is_skipped = old.type_id in new.retired and old.type_id not in new.migrations
             if is_skipped:
-                raise unfinished_walk(node.name)
+                raise unfinished_scan(node.name)
             if change := state_change(old, new):
                 raise state_type_changed(self._topology.app, node.name, change)
 
@@ -260,7 +265,7 @@ class StateCheck:
                 )
             if node.events:
                 self._check_replay(node, node.events.topic, start)
-            is_old = any(walk.migration and walk.table == node.name for walk in start.walks)
+            is_old = any(scan.migration and scan.table == node.name for scan in start.scans)
             if isinstance(node, UserStateNode) and not is_old:
                 self._check_type(node, store)
                 old = start.definition.stores.get(node.name, StoreDefinition())

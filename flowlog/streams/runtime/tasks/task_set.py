@@ -252,7 +252,7 @@ class TaskSet:
                     task.committed_position,
                     moved=frozenset(),
                     tables={},
-                    walks=task.committed_position.walks,
+                    scans=task.committed_position.scans,
                 ),
             )
 
@@ -310,7 +310,7 @@ class TaskSet:
         positions = self._check.positions(parts)
         suspended = self._suspended.pop(task_id, None)
         if suspended is not None:
-            # A walk over stored rows commits without moving the offsets.
+            # A scan of stored rows commits without moving the offsets.
             number = suspended.committed_position.commit_number
             is_latest = all(position.commit_number <= number for position in positions.values())
             if is_latest and suspended.committed_offsets == offsets:
@@ -360,7 +360,7 @@ class TaskSet:
 
     def _run(self, task_id: TaskId, start: Start) -> Task:
         """Check that offsets and state belong together, and run the task."""
-        start = self._check.with_walks(task_id, start)
+        start = self._check.with_scans(task_id, start)
         self._check.check(task_id, start)
         if self._reads_from_start:  # so that a first commit can publish the task's owner
             for topic in start.topics:
@@ -375,7 +375,7 @@ class TaskSet:
             position = TaskPosition(max(times, default=-1))
         unread = [topic for topic in start.moved if not start.offsets.get(topic)]
         position = structs.replace(
-            position, loading=(*position.loading, *unread), walks=start.walks
+            position, loading=(*position.loading, *unread), scans=start.scans
         )
         task = Task(
             self._task_context,

@@ -84,8 +84,8 @@ def backfilled_steps(table: StoreNode) -> list[Node]:
     ]
 
 
-def has_walks(sub_topology: SubTopology) -> bool:
-    """Whether its code may make a task walk over stored rows at its start."""
+def has_scans(sub_topology: SubTopology) -> bool:
+    """Whether its code may make a task scan stored rows at its start."""
     return any(node.migrations or backfilled_steps(node) for node in sub_topology.stores)
 
 

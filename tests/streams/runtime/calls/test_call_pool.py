@@ -37,10 +37,10 @@ class Bench(CallPool):
         super()._note_end(call)
         self.ended.put(call)
 
-    def add(self, *names, lane=None, task=0, function=None):
+    def add(self, *names, ordering_key=None, task=0, function=None):
         caller = Caller(self.step, task, function or self._function)
         caller = caller if function else self._callers.setdefault(task, caller)
-        calls = [Call(caller, lane, (name,)) for name in names]
+        calls = [Call(caller, ordering_key, (name,)) for name in names]
         self.start(calls)
         return calls
 
@@ -91,9 +91,9 @@ def test_a_call_starts_when_a_place_is_free_although_an_earlier_one_still_runs(b
 
 def test_a_call_passes_those_that_wait_for_their_key(bench):
     pool = bench(2)
-    pool.add("a1", "a2", lane="a")
-    pool.add("b1", lane="b")
-    pool.add("c1", lane="c")
+    pool.add("a1", "a2", ordering_key="a")
+    pool.add("b1", ordering_key="b")
+    pool.add("c1", ordering_key="c")
     assert pool.new_starts() == ["a1", "b1"]
     pool.end("a1")
     assert pool.new_starts() == ["a2"], "the oldest goes first: commits wait for it"
@@ -113,20 +113,21 @@ def test_tasks_take_turns(bench):
 @pytest.mark.parametrize("seed", range(10))
 def test_all_places_are_used_that_the_keys_allow(bench, seed):
     draw = random.Random(seed)
-    pool, lanes, running, left = bench(draw.randint(1, 6)), {}, set(), []
+    pool, ordering_keys, running, left = bench(draw.randint(1, 6)), {}, set(), []
     for number in range(60):
         if running and draw.random() < 0.5:
             pool.end(name := draw.choice(sorted(running)))
             running.remove(name), left.remove(name)
         else:
-            lanes[number] = draw.choice([None, "a", "b", "c"])
+            ordering_keys[number] = draw.choice([None, "a", "b", "c"])
             left.append(number)
-            pool.add(number, lane=lanes[number], task=draw.randrange(3))
+            pool.add(number, ordering_key=ordering_keys[number], task=draw.randrange(3))
         running.update(pool.new_starts())
         allowed = {
             n
             for n in left
-            if lanes[n] is None or n == next(m for m in left if lanes[m] == lanes[n])
+            if ordering_keys[n] is None
+            or n == next(m for m in left if ordering_keys[m] == ordering_keys[n])
         }
         assert running <= allowed
         assert len(running) == min(pool.step.concurrency, len(allowed))
@@ -141,10 +142,10 @@ def test_a_cancelled_call_keeps_its_key_until_it_has_cleaned_up(bench):
         finally:
             await pool._function("cleanup")
 
-    first = pool.add("first", "never", lane="a", function=cleans_up)
+    first = pool.add("first", "never", ordering_key="a", function=cleans_up)
     assert pool.new_starts() == ["first"]
     pool.cancel(first)
-    pool.add("redone", lane="a")
+    pool.add("redone", ordering_key="a")
     assert pool.new_starts() == ["cleanup"]
     pool._loop.call_soon_threadsafe(pool._gates["cleanup"].set)
     assert pool.new_starts() == ["redone"]

@@ -17,7 +17,7 @@ from flowlog.streams.runtime.jobs.backfill_ranges import Backfills
 from flowlog.streams.runtime.jobs.history import HistoryHold, HistoryJob
 from flowlog.streams.runtime.jobs.job import Need
 from flowlog.streams.state.store import StorePosition
-from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, RowWalk, TaskPosition
+from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TableScan, TaskPosition
 from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.topology import TaskId
@@ -429,7 +429,7 @@ def test_the_connector_log_is_read_only_now_and_then_and_only_during_a_history(s
         (TaskPosition(sent={KEYED: 0}, histories={"past": True}), True),
         (TaskPosition(sent={KEYED: 0}, histories={"past": False}), False),
         (TaskPosition(sent={KEYED: 0}, histories={"past": True, "other": False}), False),
-        (TaskPosition(sent={KEYED: 0}, histories={"past": True}, walks=(RowWalk("t"),)), False),
+        (TaskPosition(sent={KEYED: 0}, histories={"past": True}, scans=(TableScan("t"),)), False),
         (TaskPosition(sent={KEYED: 0}), False),
         (None, False),
     ],

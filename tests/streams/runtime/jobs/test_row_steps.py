@@ -24,7 +24,7 @@ from flowlog.streams.stored.positions import (
     ResyncProgress,
     ResyncStep,
     RowCursor,
-    RowWalk,
+    TableScan,
     TaskPosition,
 )
 from flowlog.streams.stored.resyncs import EarlierTable, Resync
@@ -417,22 +417,22 @@ def test_an_app_without_outputs_does_not_read_the_requests(start):
     assert (job.poll([]), poll.called, read.called) == ((), False, False)
 
 
-# Walks over a table
+# Scans of a table
 
 
-def walking(start, *walks):
+def scanning(start, *pending):
     run = with_rows(start)
     job, (out, copy) = job_of(run, MigrationJob), run.task.sub_topology.stores[0].children
     targets = {"out": (target_name(out),), "copy": (target_name(copy),)}
-    walks = [RowWalk("seen", targets=targets[x]) if isinstance(x, str) else x for x in walks]
-    hold = job.join(run.task, TaskPosition(walks=tuple(walks)))
+    pending = [TableScan("seen", targets=targets[x]) if isinstance(x, str) else x for x in pending]
+    hold = job.join(run.task, TaskPosition(scans=tuple(pending)))
     hold.start()
     return run, job, hold
 
 
-def test_walks_pass_on_each_row_once_and_hold_the_task_until_their_commit(start, monkeypatch):
+def test_scans_pass_on_each_row_once_and_hold_the_task_until_their_commit(start, monkeypatch):
     monkeypatch.setattr(scans, "BATCH_ROWS", 2)
-    run, job, hold = walking(start, "out", "copy")
+    run, job, hold = scanning(start, "out", "copy")
     for topic, count in ("out", 2), ("out", 1), ("copy", 2), ("copy", 1):
         hold.written()
         assert (hold.holds_input, hold.holds_time, hold.is_filling) == (True, True, True)
@@ -440,19 +440,19 @@ def test_walks_pass_on_each_row_once_and_hold_the_task_until_their_commit(start,
         assert job.step(hold, never) is True
         assert len(sent(run, topic)) == count
         if count == 2:
-            assert hold.position_fields()["walks"][0].cursor == RowCursor(b"b", 1)
+            assert hold.position_fields()["scans"][0].cursor == RowCursor(b"b", 1)
     assert (job.poll([hold]), job.need(hold), hold.is_filling) == ([hold], None, False)
     hold.written()
     assert (job.poll([hold]), hold.holds_time, hold.holds_steps) == ([], False, False)
 
 
-def test_the_walks_of_removed_tables_and_steps_are_forgotten(start):
-    _, _, hold = walking(start, RowWalk("gone", "m"), RowWalk("seen", targets=("gone",)))
+def test_the_scans_of_removed_tables_and_steps_are_forgotten(start):
+    _, _, hold = scanning(start, TableScan("gone", "m"), TableScan("seen", targets=("gone",)))
     assert (hold.pending, hold.holds_input) == ([], False)
 
 
 def test_a_migration_keeps_its_table_from_queries_and_waits_for_the_cluster(start):
-    run, job, hold = walking(start, RowWalk("seen", "m"))
+    run, job, hold = scanning(start, TableScan("seen", "m"))
     assert (hold.incomplete, hold.holds_steps) == ({"seen"}, True)
     admin = run.session.context.quick_admin
     working, admin.positions = admin.positions, away
@@ -518,7 +518,7 @@ def test_a_migration_converts_each_row_once_and_names_the_row_that_fails(start, 
     rows = [(b"k%d" % n, pack_value(n, b'{"euros":%d}' % n)) for n in range(1, 5)]
     store.write(rows, store.position())
     hold = job_of(run, MigrationJob).join(
-        run.task, TaskPosition(walks=(RowWalk("spent", node.migrations[0].id),))
+        run.task, TaskPosition(scans=(TableScan("spent", node.migrations[0].id),))
     )
     run.task.holds.all += (hold,)
     hold.start()

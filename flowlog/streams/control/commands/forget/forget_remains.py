@@ -9,7 +9,7 @@ from typing import Final
 
 from flowlog.client.bounded import BoundedReader, skip_deleted, stable_ranges
 from flowlog.streams.durations import to_text
-from flowlog.streams.operators.event_sourcing.sealed_events import ERA
+from flowlog.streams.operators.event_sourcing.sealed_events import ERASURE_EPOCH
 from flowlog.streams.ports import Admin
 from flowlog.streams.state.layout import Retention
 from flowlog.streams.stored.erasures import Erasure
@@ -169,6 +169,6 @@ def _has_plain_events(admin: Admin, topic: str) -> bool:
     for part, offsets in stable_ranges(admin, admin.partitions([topic])).items():
         with closing(BoundedReader(admin, {part: offsets}, on_deleted=skip_deleted)) as reader:
             first = next(iter(reader), None)
-        if first is not None and ERA not in dict(first.headers() or ()):
+        if first is not None and ERASURE_EPOCH not in dict(first.headers() or ()):
             return True
     return False

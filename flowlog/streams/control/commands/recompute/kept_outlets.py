@@ -185,7 +185,7 @@ def _busy_topics(
     busy = {
         topic
         for (topic, _), position in positions.items()
-        if position.due or position.backfills or position.walks or position.loading or position.held or position.routed
+        if position.due or position.backfills or position.scans or position.loading or position.held or position.routed
         or position.settled or not all(position.histories.values())
     }  # fmt: skip
     between = {topic.name for topic in topology.internal_topics if topic.kind == "repartition"}

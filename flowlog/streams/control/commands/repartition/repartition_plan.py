@@ -220,7 +220,7 @@ def _refuse_unfinished_work(facts: RepartitionFacts) -> None:
             f"records of {app} wait for their calls",
             "run its workers until they have caught up, and stop them with SIGTERM",
         )
-    if any(position.backfills or position.walks or position.due for position in positions):
+    if any(position.backfills or position.scans or position.due for position in positions):
         raise _refusal(
             f"a migration, a backfill or a burst of results of {app} is not complete",
             "run its workers until it is; if they cannot start, reset the app",

@@ -850,7 +850,7 @@ class StoreNode(OperatorNode, ABC):
 
     @property
     def starts_from_rows(self) -> bool:
-        """Whether its backfill is a walk over the rows of other tables; see `row_paths`."""
+        """Whether its backfill is a scan of the rows of other tables; see `row_paths`."""
         return bool(self.derived_from)
 
     @property

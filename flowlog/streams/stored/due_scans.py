@@ -1,6 +1,6 @@
 """Decides which stores a task must scan after a code change, for migrations and backfills.
 
-Such a scan is a *walk*. They follow from the task's last commit and the new code. It is pure.
+The scans follow from the task's last commit and the new code. It is pure.
 
 A *backfill* fills a new table or sink from data that the app has already processed.
 """
@@ -22,7 +22,7 @@ from flowlog.streams.topology.upkeep.row_paths import (
     target_name,
 )
 
-from .positions import RowWalk, TaskPosition
+from .positions import TableScan, TaskPosition
 
 
 def due_migrations(before: Definition, now: Definition) -> dict[str, str]:
@@ -34,13 +34,13 @@ def due_migrations(before: Definition, now: Definition) -> dict[str, str]:
     return {name: first for name, first in first_migrations.items() if first}
 
 
-def due_walks(
+def due_scans(
     sub_topology: SubTopology,
     before: Definition,
     now: Definition,
     last: TaskPosition,
     refilled: Collection[str] = (),
-) -> list[RowWalk]:
+) -> list[TableScan]:
     """What a task must do before it takes input, given its last commit and that commit's definition.
 
     All migrations come first, because a join reads two tables.
@@ -48,7 +48,7 @@ def due_walks(
     """
     due = due_migrations(before, now)
     stores = sub_topology.stores
-    walks = [RowWalk(node.name, migration=due[node.name]) for node in stores if node.name in due]
+    scans = [TableScan(node.name, migration=due[node.name]) for node in stores if node.name in due]
     for table in stores:
         steps = backfilled_steps(table)
         if table.name in before.stores:
@@ -59,8 +59,8 @@ def due_walks(
         if table.name in due:
             steps += following_steps(table)
         if steps:
-            walks.append(RowWalk(table.name, targets=tuple(sorted(set(map(target_name, steps))))))
-    return walks
+            scans.append(TableScan(table.name, targets=tuple(sorted(set(map(target_name, steps))))))
+    return scans
 
 
 def _is_new(sub_topology: SubTopology, step: Node, before: Definition, last: TaskPosition) -> bool:
@@ -79,18 +79,18 @@ def _is_new(sub_topology: SubTopology, step: Node, before: Definition, last: Tas
     return any(store.name not in before.stores for store in stores_behind(step))
 
 
-def resumed_walk(walk: RowWalk, before: Definition, now: Definition) -> RowWalk | None:
-    """A walk that has begun, as the new code goes on with it; None if that code lacks its migration.
+def resumed_scan(scan: TableScan, before: Definition, now: Definition) -> TableScan | None:
+    """A scan that has begun, as the new code goes on with it; None if that code lacks its migration.
 
     If rows did not fit the migration's old class, the types of its fields may have been corrected.
     """
-    new = now.stores.get(walk.table)
-    if new is None or not walk.migration or walk.migration in new.migrations:
-        return walk
-    known = before.stores.get(walk.table, new).migrations
+    new = now.stores.get(scan.table)
+    if new is None or not scan.migration or scan.migration in new.migrations:
+        return scan
+    known = before.stores.get(scan.table, new).migrations
     corrected = (
         migration
         for migration, form in new.migrations.items()
-        if form == known.get(walk.migration) and migration not in known
+        if form == known.get(scan.migration) and migration not in known
     )
-    return next((replace(walk, migration=migration) for migration in corrected), None)
+    return next((replace(scan, migration=migration) for migration in corrected), None)
