@@ -1,8 +1,6 @@
 """`flowlog dev`: handles stale rows in the databases and files that sinks write to (their targets).
 
 Earlier data or code has left those rows there.
-
-A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations
@@ -30,8 +28,8 @@ from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.upkeep.file_inputs import FileInputs
 
 from .data_folder import DataFolder
-from .drafts import Drafts
 from .earlier_rows import EarlierRows
+from .staged_outputs import StagedOutputs
 
 if TYPE_CHECKING:
     from flowlog.streams.runtime.jobs.job import Backlog
@@ -68,7 +66,7 @@ class DevTargets:
         self._sinks = [
             sink for sink in sinks_of(app.topology()) if isinstance(sink.sink, ClearableSink)
         ]
-        """All of these get drafts, because one draft may lock the database of another sink."""
+        """All of these get staged outputs, because one staged output may lock the database of another sink."""
         try:
             self._warning = self.earlier.plan_dev(
                 self._agrees if asks_at_start else lambda _: False
@@ -187,7 +185,7 @@ class DevTargets:
     def _replace_rows(
         self, worker: Worker, replaced_ids: Mapping[str, Collection[str]], ended: threading.Event
     ) -> bool:
-        """Have the sinks write to drafts, as in a run, and publish those. False if the worker has ended."""
+        """Have the sinks stage their output, as in a run, and publish it. False if the worker has ended."""
         connectors = worker.connectors
         names = {sink.name for sink in self._sinks}
 
@@ -198,13 +196,15 @@ class DevTargets:
         self._wait_for_windows(worker, ended)
         if ended.is_set():
             return False
-        with closing(Drafts(self._admin, self._sinks, self._confirm, is_whole=False)) as drafts:
-            connectors.release_sinks(drafts.begin(replaced_ids), names)
+        with closing(
+            StagedOutputs(self._admin, self._sinks, self._confirm, is_whole=False)
+        ) as staged_outputs:
+            connectors.release_sinks(staged_outputs.begin(replaced_ids), names)
             _wait_until(have_all_rows, ended)
             connectors.hold_sinks(names)
             if not _wait_until(lambda: names.isdisjoint(connectors.open_sinks), ended):
                 return False
-            drafts.publish()
+            staged_outputs.publish()
         for sink in self.earlier.sinks:
             log.info("replacing the rows of an earlier run in %s", sink.info.description)
         self.earlier.note_replaced()

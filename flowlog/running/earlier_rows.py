@@ -3,7 +3,8 @@
 If that run's topics and state are gone, the new run would otherwise write the same rows again.
 A data folder also takes back the targets that such a run has replaced or overwritten in the meantime.
 
-`drafts` then replaces them. Rows that stay meet the guard of every worker, `control/checks/doubled_rows.py`.
+`staged_outputs` then replaces them. Rows that stay meet the guard of every worker,
+`control/checks/doubled_rows.py`.
 A run does not wait for that: it says before it reads any input why it cannot replace them.
 
 A sink's *target* is the table, file or other system that it writes to.
@@ -220,8 +221,8 @@ class EarlierRows:
                 self.sinks += sinks
 
     def replaced_ids(self, record: CodeRecord) -> dict[str, Collection[str]]:
-        """By sink, the ids whose rows the next drafts replace, also after a recompute; see
-        `Drafts.begin`.
+        """By sink, the ids whose rows the next staged outputs replace, also after a recompute; see
+        `StagedOutputs.begin`.
         """
         ids_by_sink: dict[str, Collection[str]] = {sink.name: self.ids for sink in self.sinks}
         return ids_by_sink | dict.fromkeys(

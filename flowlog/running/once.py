@@ -2,12 +2,12 @@
 
 Each *pass* has a worker in the calling thread, and a thread that says when it is done.
 
-The sinks wait until the steps have processed all input, and then write to drafts. On a data folder, a pass
-that meets a late row or a changed file ends before that, and the next one begins with a recompute.
+The sinks wait until the steps have processed all input, and then write to staged outputs. On a data
+folder, a pass that meets a late row or a changed file ends before that, and the next one begins with a
+recompute.
 
 A *recompute* deletes an app's state after its code or files have changed, and processes the input
-again. A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is
-published.
+again.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
 from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.connectors.clearing import DraftLostError
+from flowlog.streams.connectors.clearing import StagedOutputLostError
 from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.control.commands.recompute.code_record import CodeRecord
 from flowlog.streams.control.logs.stored_views import with_stored_plans
@@ -42,13 +42,13 @@ from flowlog.streams.transports.direct.transport import admin_of
 
 from .data_folder import DataFolder, open_for_run
 from .data_run import Consent, DataRun
-from .drafts import Drafts
 from .earlier_rows import EarlierRows
 from .following import Following
 from .read_files import ReadFiles
 from .results import RunResults
 from .run_counts import RunCounts
 from .run_pass import RunPass
+from .staged_outputs import StagedOutputs
 from .summary import RunSummary
 from .whole_input import WholeInputApp, check_targets, most_partitions
 from .workers import new_worker, uses_cluster
@@ -191,14 +191,16 @@ class Run:
             losses = noted_losses()
             try:
                 with closing(
-                    Drafts(admin, self._sinks, confirm, is_whole=self._is_whole)
-                ) as drafts:
+                    StagedOutputs(admin, self._sinks, confirm, is_whole=self._is_whole)
+                ) as staged_outputs:
                     run_pass = RunPass(
                         self._app, admin.settings, worker, following, is_whole=self._is_whole
                     )
-                    if is_done := run_pass.run(drafts, replaced, stop, owns_process=owns_process):
-                        drafts.publish()
-            except DraftLostError as error:
+                    if is_done := run_pass.run(
+                        staged_outputs, replaced, stop, owns_process=owns_process
+                    ):
+                        staged_outputs.publish()
+            except StagedOutputLostError as error:
                 if not passes_left:
                     raise
                 log.warning("%s; writing the results again", error)

@@ -1,7 +1,4 @@
-"""One pass of a batch run (`flowlog run`): a worker, from its start until its sinks have all results.
-
-A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
-"""
+"""One pass of a batch run (`flowlog run`): a worker, from its start until its sinks have all results."""
 
 from __future__ import annotations
 
@@ -15,9 +12,9 @@ from flowlog.streams.connection.kafka import KafkaConnection
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.worker import Worker
 
-from .drafts import Drafts
 from .following import Following
 from .run_watch import RunWatch
+from .staged_outputs import StagedOutputs
 
 
 class RunPass:
@@ -43,13 +40,13 @@ class RunPass:
 
     def run(
         self,
-        drafts: Drafts,
+        staged_outputs: StagedOutputs,
         replaced_ids: Mapping[str, Collection[str]],
         stop: threading.Event,
         *,
         owns_process: bool,
     ) -> bool:
-        """Return whether the drafts have all results; if not, the results need a recompute.
+        """Return whether the staged outputs have all results; if not, the results need a recompute.
 
         Raises:
             KeyboardInterrupt: someone has set `stop`.
@@ -66,7 +63,7 @@ class RunPass:
             try:
                 is_current = self._process(watch)
                 if is_current and not watch.is_stopped:
-                    self._write(watch, drafts, replaced_ids)
+                    self._write(watch, staged_outputs, replaced_ids)
                 return None if watch.is_stopped else is_current
             finally:
                 ended.set()
@@ -116,10 +113,13 @@ class RunPass:
             watch.until(lambda: "" if end.is_clock_reached and worker.is_ready() else "the views")
 
     def _write(
-        self, watch: RunWatch, drafts: Drafts, replaced_ids: Mapping[str, Collection[str]]
+        self,
+        watch: RunWatch,
+        staged_outputs: StagedOutputs,
+        replaced_ids: Mapping[str, Collection[str]],
     ) -> None:
         self._worker.connectors.flush_sinks()
-        self._worker.connectors.release_sinks(drafts.begin(replaced_ids))
+        self._worker.connectors.release_sinks(staged_outputs.begin(replaced_ids))
         watch.until(watch.unfinished_sink)
         with closing(KafkaConnection(self._app, self._settings)) as connection:
             watch.replays(connection, of_sinks=True)

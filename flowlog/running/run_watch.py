@@ -99,7 +99,7 @@ class RunWatch:
     def unfinished_sink(self) -> str:
         """Name a sink that has not written all rows, or "".
 
-        Until it has, its group's offsets may be those of a draft that was discarded.
+        Until it has, its group's offsets may be those of a staged output that was discarded.
         """
         sinks = (status.name for status in self._connectors.statuses() if status.kind == "sink")
         return next(

@@ -93,7 +93,7 @@ KILL_POINTS = (
     "flowlog.streams.runtime.connectors.sinking:_SinkFeeder._commit",
     "flowlog.streams.control.commands.recompute.code_record:RecordFile.write",
     "flowlog.streams.control.logs.reset_lock:ResetLock.keep",
-    "flowlog.io.sql_sink.drafts:SqlDraft.publish",
+    "flowlog.io.sql_sink.staged_outputs:StagedSqlOutput.publish",
     "flowlog.running.earlier_rows:EarlierRows.note_replaced",
 )
 
@@ -309,7 +309,7 @@ class Story:
                 "pytest",
                 "flowlog.cli.main",
                 "flowlog.running.once",
-                "flowlog.io.sql_sink.drafts",
+                "flowlog.io.sql_sink.staged_outputs",
                 "duckdb",
             ]
         )

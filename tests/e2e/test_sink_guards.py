@@ -12,7 +12,7 @@ import pytest
 from flowlog.cli.main import main
 from flowlog.errors import FlowlogError
 from flowlog.running.data_folder import open_for_run
-from flowlog.running.drafts import Drafts
+from flowlog.running.staged_outputs import StagedOutputs
 from flowlog.streams.runtime.connectors import postponed_rows
 from tests.e2e.test_run import deliver, sql
 from tests.e2e.test_run_follows_files import SALES, TOTAL
@@ -94,7 +94,7 @@ def test_a_worker_is_refused_until_an_interrupted_recompute_has_ended(run, monke
     run(AMOUNTS)
     deliver("a.csv", (1, 1), (1, 5), (1, 90))
     with monkeypatch.context() as failing:
-        failing.setattr(Drafts, "publish", fail)
+        failing.setattr(StagedOutputs, "publish", fail)
         run(AMOUNTS, exits=1)
     with (
         broker("data") as bootstrap,

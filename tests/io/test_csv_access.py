@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.io.csv_sink.stored import StoredFile
-from tests.io.test_csv_sink import OWN, TABLE, both, drafted, lines, write
+from tests.io.test_csv_sink import OWN, TABLE, both, lines, staged_file, write
 
 
 @pytest.fixture
@@ -19,8 +19,8 @@ def path(tmp_path):
 
 
 def replace_rows(path, *pairs, run=TABLE):
-    with drafted(path, run, OWN, *pairs) as draft:
-        draft.publish()
+    with staged_file(path, run, OWN, *pairs) as staged_output:
+        staged_output.publish()
 
 
 def access_of(path):

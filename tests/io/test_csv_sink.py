@@ -19,7 +19,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.io.csv_sink import stored
-from flowlog.streams.connectors.clearing import DraftLostError, TargetFacts
+from flowlog.streams.connectors.clearing import StagedOutputLostError, TargetFacts
 from tests.io.lake import NOTHING, Everything, batch_of, run_of
 from tests.io.permissions import without_privileges
 
@@ -54,10 +54,12 @@ def numbers_in(path):
 
 
 @contextmanager
-def drafted(path, run, replaced_ids, *pairs, shared=None):
-    with fl.io.csv(path).draft(run, replaced_ids, {} if shared is None else shared) as draft:
-        write(draft.open(run), *pairs)
-        yield draft
+def staged_file(path, run, replaced_ids, *pairs, shared=None):
+    with fl.io.csv(path).stage_output(
+        run, replaced_ids, {} if shared is None else shared
+    ) as staged_output:
+        write(staged_output.open(run), *pairs)
+        yield staged_output
 
 
 def test_each_kind_of_value_is_written_exactly(tmp_path):
@@ -149,10 +151,10 @@ def test_writers_of_several_partitions_take_turns(path, run):
 
 @both
 def test_a_bad_row_stores_nothing(path, run):
-    with drafted(path, run, None, ("a", 1)) as draft:
+    with staged_file(path, run, None, ("a", 1)) as staged_output:
         with pytest.raises(fl.io.BadRowError):
-            write(draft.open(run), ("b", 2), ("\ud800", 3))
-        draft.publish()
+            write(staged_output.open(run), ("b", 2), ("\ud800", 3))
+        staged_output.publish()
     assert (write(fl.io.csv(path).open(run)), lines(path)[1:]) == ({0: 1}, ["a,1"])
 
 
@@ -219,7 +221,7 @@ def test_a_file_that_another_has_written_stays_until_it_is_moved_away(path, run,
     path.write_bytes(text)
     facts = TargetFacts(is_local=True, has_own_offsets=is_own, has_other_rows=True, added_count=1)
     assert sink.describe_target(run, OWN) == facts
-    uses = sink.open(run).__enter__, drafted(path, run, None).__enter__
+    uses = sink.open(run).__enter__, staged_file(path, run, None).__enter__
     for use in (lambda: list(sink.diagnose(run)), *uses):
         with pytest.raises(fl.io.ConnectorError, match="changed" if is_own else "no sink") as found:
             use()
@@ -254,8 +256,8 @@ def test_other_columns_are_refused_unless_the_file_has_no_rows_or_they_are_repla
     ]:
         with pytest.raises(fl.io.ConnectorError, match=problem):
             write(sink.open(run))
-    with drafted(path, run_of(Reading), OWN) as draft:
-        draft.publish()
+    with staged_file(path, run_of(Reading), OWN) as staged_output:
+        staged_output.publish()
     assert lines(path) == ["key,level,tags"]
 
 
@@ -271,30 +273,30 @@ def test_the_facts_tell_of_other_sinks_until_their_rows_are_replaced(path):
     assert sink.describe_target(STREAM, OWN) == replace(earlier, is_shared=True)
     with sink.open(STREAM) as writer:
         assert not writer.may_start_over()
-    with drafted(path, STREAM, OWN) as draft:
-        draft.publish()
+    with staged_file(path, STREAM, OWN) as staged_output:
+        staged_output.publish()
     assert (sink.describe_target(STREAM, OWN), lines(path)[1:]) == (TargetFacts(is_local=True), [])
 
 
 @both
 @pytest.mark.parametrize(("replaced_ids", "kept"), [(OWN, []), (None, ["a,1"])])
-def test_readers_see_the_old_rows_until_a_draft_is_published(path, run, replaced_ids, kept):
+def test_readers_see_the_old_rows_until_a_staged_output_is_published(path, run, replaced_ids, kept):
     write(fl.io.csv(path).open(run), ("a", 1))
     for is_published in False, True:
-        with drafted(path, run, replaced_ids, ("b", 2)) as draft:
-            assert write(draft.open(run), ("c", 3)) == {0: 2 + len(kept)}
+        with staged_file(path, run, replaced_ids, ("b", 2)) as staged_output:
+            assert write(staged_output.open(run), ("c", 3)) == {0: 2 + len(kept)}
             assert lines(path)[1:] == ["a,1"]
             if is_published:
-                draft.publish()
+                staged_output.publish()
     assert write(fl.io.csv(path).open(run), ("d", 4)) == {0: 3 + len(kept)}
     assert lines(path) == ["key,value", *kept, "b,2", "c,3", "d,4"]
 
 
-def test_two_sinks_share_the_draft_of_a_file(path):
+def test_two_sinks_share_the_staged_output_of_a_file(path):
     other, shared = run_of(sink_id="app/other/1"), {}
     with (
-        drafted(path, STREAM, OWN, shared=shared) as one,
-        drafted(path, other, OWN, ("b", 2), shared=shared) as two,
+        staged_file(path, STREAM, OWN, shared=shared) as one,
+        staged_file(path, other, OWN, ("b", 2), shared=shared) as two,
     ):
         write(one.open(STREAM), ("a", 1))
         one.publish()
@@ -302,12 +304,12 @@ def test_two_sinks_share_the_draft_of_a_file(path):
     assert lines(path)[1:] == ["b,2", "a,1"]
 
 
-def test_a_draft_is_lost_if_the_file_changes_meanwhile(path):
+def test_a_staged_output_is_lost_if_the_file_changes_meanwhile(path):
     write(fl.io.csv(path).open(TABLE), ("a", 1))
-    with drafted(path, TABLE, OWN, ("b", 2)) as draft:
+    with staged_file(path, TABLE, OWN, ("b", 2)) as staged_output:
         path.write_text("mine")
-        with pytest.raises(DraftLostError):
-            draft.publish()
+        with pytest.raises(StagedOutputLostError):
+            staged_output.publish()
     assert lines(path) == ["mine"]
 
 
@@ -316,21 +318,21 @@ def test_an_append_neither_reads_nor_copies_the_earlier_rows(path, monkeypatch):
     monkeypatch.delattr(stored.StoredFile, "_crc")
     with path.open() as follower:
         fl.io.csv(path).describe_target(STREAM, OWN)
-        with drafted(path, STREAM, None, ("b", 2)) as draft:
-            draft.publish()
+        with staged_file(path, STREAM, None, ("b", 2)) as staged_output:
+            staged_output.publish()
         assert follower.read().splitlines() == ["key,value", "a,1", "b,2"]
 
 
-def die_with_draft(path):
-    with drafted(Path(path), STREAM, OWN, ("b", 2)):
+def die_with_staged_output(path):
+    with staged_file(Path(path), STREAM, OWN, ("b", 2)):
         os.kill(os.getpid(), signal.SIGKILL)
 
 
 @pytest.mark.thorough
-def test_a_process_that_is_killed_with_a_draft_leaves_nothing_of_it(path):
+def test_a_process_that_is_killed_with_a_staged_output_leaves_nothing_of_it(path):
     write(fl.io.csv(path).open(STREAM), ("a", 1))
     files = {one: one.read_bytes() for one in path.parent.rglob("*") if one.is_file()}
-    code = f"from tests.io.test_csv_sink import *; die_with_draft({str(path)!r})"
+    code = f"from tests.io.test_csv_sink import *; die_with_staged_output({str(path)!r})"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == -signal.SIGKILL
     assert {one: one.read_bytes() for one in path.parent.rglob("*") if one.is_file()} == files
 

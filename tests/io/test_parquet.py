@@ -98,15 +98,15 @@ def test_a_table_is_written_as_its_changes(place):
     ]
 
 
-def test_a_draft_replaces_the_files_and_their_columns(place):
+def test_a_staged_output_replaces_the_files_and_their_columns(place):
     with place.sink().open(run_of()) as writer:
         writer.write(numbers(None, 1))
         writer.write(numbers(1, 2))
-    with place.sink().draft(run := run_of(str), [run.id], {}) as draft:
-        with draft.open(run) as writer:
+    with place.sink().stage_output(run := run_of(str), [run.id], {}) as staged_output:
+        with staged_output.open(run) as writer:
             writer.write(batch_of(None, [("k", "new")]))
         assert values_in(place) == [0, 1]
-        draft.publish()
+        staged_output.publish()
     with place.sink().open(run) as writer:
         assert (writer.stored_offsets(), values_in(place)) == ({0: 1}, ["new"])
     assert not place.files(".staged")

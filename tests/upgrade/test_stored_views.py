@@ -128,7 +128,7 @@ class Books:
                 assert client.get(program["regions"], region)["accounts"] == count
 
     def gathered(self):
-        """The views of the present version that have a store for held rows."""
+        """The views of the present version that have a store for staged rows."""
         app = "books" if self.env["BOOKS_VERSION"] == "1" else f"books.v{self.env['BOOKS_VERSION']}"
         topics = self.admin.partition_counts()
         views = {*VIEWS, "added"}
@@ -350,7 +350,7 @@ def test_a_rolling_upgrade_may_add_a_view(books):
 @pytest.mark.parametrize("state", variants("kept", "deleted"))
 @pytest.mark.parametrize("release", since(SEVENTH))
 def test_gathered_views_go_on_from_the_middle_of_an_answer(release, state, books):
-    """The release leaves unread commit batches, stored parts, held rows, and answers that a sink has not read."""
+    """The release leaves unread commit batches, stored parts, staged rows, and answers that a sink has not read."""
     answers = books.folder / "answers.jsonl"
     books.env["BOOKS_ANSWERS"] = str(answers)
     answers.touch()

@@ -82,7 +82,7 @@ def flush_with_probe(views):
             for node in nodes
         }
         held = task.pipeline.views._views if task.pipeline.views else {}
-        mixed = {name for name, view in held.items() if view.held.hold > 1}
+        mixed = {name for name, view in held.items() if view.staged.hold > 1}
         writer = task.outputs.commit_batches._key if task.outputs.commit_batch_row_count() else None
         probe = Probe(
             task.partition, dict(task.next_offsets), task.wall_clock(), rows, mixed, writer

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from flowlog.streams.operators.gathering.held_rows import HeldRows, Hold
+from flowlog.streams.operators.gathering.staged_rows import Hold, StagedRows
 from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.query import Query
 from flowlog.streams.runtime.jobs import due_results
@@ -54,7 +54,7 @@ def is_deferring(simulation):
 
 
 def held_count(simulation):
-    """How many rows have been written to the store of held rows."""
+    """How many rows have been written to the store of staged rows."""
     [topic] = (name for name in simulation.cluster.topics if "held" in name)
     rows = simulation.cluster.read(topic)
     return sum(row.key().startswith(b"r") and row.value() is not None for row in rows)
@@ -164,10 +164,10 @@ def test_a_change_is_published_once_whatever_interrupts_it(event, seed):
             assert held_count(simulation) > ORDERS
 
 
-def test_the_last_commit_replaces_held_rows_and_emits_from_the_published_ones():
+def test_the_last_commit_replaces_staged_rows_and_emits_from_the_published_ones():
     table, store = MemoryStore(), MemoryStore()
     table.write([(key, pack_value(1, b"1")) for key in (b"a", b"b", b"c", b"d")], StorePosition())
-    held = HeldRows(store, table, unpack_value, bytes.decode)
+    held = StagedRows(store, table, unpack_value, bytes.decode)
     held.may_publish_all = True
 
     def commit(rows, *, is_settled):

@@ -16,8 +16,8 @@ from flowlog.streams.operators.gathering.commit_batches import (
     unpack_part,
     unpack_rows,
 )
-from flowlog.streams.operators.gathering.held_rows import HeldRows
 from flowlog.streams.operators.gathering.inbox import Inbox
+from flowlog.streams.operators.gathering.staged_rows import StagedRows
 from flowlog.streams.runtime.jobs import due_results
 from flowlog.streams.runtime.jobs.due_results import DueResultsJob
 from flowlog.streams.runtime.results import commit_batch_writer
@@ -193,13 +193,13 @@ def _small_steps(monkeypatch):
 @pytest.fixture
 def held_counts(monkeypatch):
     """How many rows each commit has held back."""
-    counts, keep = [], HeldRows._keep
+    counts, keep = [], StagedRows._keep
 
     def counting(held, flushed):
         counts.append(len(flushed.changes))
         keep(held, flushed)
 
-    monkeypatch.setattr(HeldRows, "_keep", counting)
+    monkeypatch.setattr(StagedRows, "_keep", counting)
     return counts
 
 
@@ -229,7 +229,7 @@ def test_a_change_that_takes_many_commits_publishes_one_total(held_counts):
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_an_erasure_leaves_no_held_row_and_no_false_total():
+def test_an_erasure_leaves_no_staged_row_and_no_false_total():
     app, total = with_rates()
     with app.test(partitions=2) as t:
         send_orders(t, 30)

@@ -1,9 +1,7 @@
 """`fl.io.csv` and `fl.io.jsonl`: sinks that write one file.
 
 `lines` turns rows into text. `stored` keeps the file and its offsets together through kills. `writer`
-collects the changes of one batch, or those of a whole run's draft.
-
-A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
+collects the changes of one batch, or those of a whole run's staged output.
 """
 
 from __future__ import annotations
@@ -16,12 +14,12 @@ from typing import Any
 
 from flowlog.errors import ConfigError
 from flowlog.io.writing.columns import KeyNames, layout_of
-from flowlog.streams.connectors.clearing import Draft, TargetFacts
+from flowlog.streams.connectors.clearing import StagedOutput, TargetFacts
 from flowlog.streams.connectors.protocols import Diagnosis, Sink, SinkInfo, SinkRun, SinkWriter
 
 from .lines import LineFormat, Spelling
 from .stored import StoredFile, translated
-from .writer import DraftedFile, Edit, FileDraft, FileWriter, LiveFile
+from .writer import Edit, FileWriter, LiveFile, StagedCsvOutput, StagedFile
 
 
 def csv(
@@ -128,19 +126,19 @@ class _FileSink:
         )
 
     @contextmanager
-    def draft(
+    def stage_output(
         self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
-    ) -> Iterator[Draft]:
+    ) -> Iterator[StagedOutput]:
         file = self._file()
         form = self._format(run)
         if (key := ("file", file.path)) not in shared:
-            shared[key] = DraftedFile(file)
+            shared[key] = StagedFile(file)
         try:
-            with closing(shared[key]) as drafted:
+            with closing(shared[key]) as staged_file:
                 if replaced_ids is not None:
-                    with drafted.editing() as edit:
+                    with staged_file.editing() as edit:
                         edit.clear()
-                yield FileDraft(drafted, form)
+                yield StagedCsvOutput(staged_file, form)
         finally:
             shared.pop(key, None)
 

@@ -1,7 +1,5 @@
 """CSV and JSONL sinks. Collects changes to a file, and saves them: after each batch for a worker,
-at the end for a draft.
-
-A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
+at the end for a staged output.
 """
 
 from __future__ import annotations
@@ -15,7 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from flowlog.streams.connectors.clearing import DraftLostError
+from flowlog.streams.connectors.clearing import StagedOutputLostError
 from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch, SinkRun
 
 from .lines import LineFormat, Shape
@@ -220,7 +218,7 @@ class LiveFile:
             edit.close()
 
 
-class DraftedFile:
+class StagedFile:
     """A file whose changes, from all sinks of a run, are held back until `publish`.
 
     It is thread-safe, and does not hold the file's lock while it collects them.
@@ -239,13 +237,13 @@ class DraftedFile:
     def editing(self) -> Iterator[Edit]:
         with self._lock:
             if self._end:
-                raise DraftLostError(self._end)
+                raise StagedOutputLostError(self._end)
             try:
                 with translated(self._file.path):
                     yield self._edit
             except OSError as error:  # Some of a batch's lines may be written.
                 self._end = f"the run's rows for {self._file.path} are lost: {error}"
-                raise DraftLostError(self._end) from None
+                raise StagedOutputLostError(self._end) from None
 
     def publish(self, form: LineFormat) -> None:
         with self._lock:
@@ -253,7 +251,7 @@ class DraftedFile:
                 return
             with self.editing() as edit, self._file.locked():
                 if self._file.settle() != edit.found:
-                    raise DraftLostError(f"{self._file.path} was changed during the run")
+                    raise StagedOutputLostError(f"{self._file.path} was changed during the run")
                 edit.fit(form)
                 edit.save()
             self._is_published = True
@@ -261,15 +259,15 @@ class DraftedFile:
 
     def close(self) -> None:
         with self._lock:
-            self._end = self._end or f"the run's draft of {self._file.path} has ended"
+            self._end = self._end or f"the run's staged output for {self._file.path} has ended"
             self._edit.close()
 
 
 @dataclass(frozen=True, slots=True)
-class FileDraft:
-    """One sink's draft of a file. Publishing it also publishes the other drafts of that file."""
+class StagedCsvOutput:
+    """One sink's staged output of a file. Publishing it also publishes the other staged outputs of that file."""
 
-    file: DraftedFile
+    file: StagedFile
     form: LineFormat
 
     @contextmanager

@@ -1,7 +1,4 @@
-"""`fl.io.parquet`: its arguments. The writer, and so pyarrow, is imported when the sink is opened.
-
-A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
-"""
+"""`fl.io.parquet`: its arguments. The writer, and so pyarrow, is imported when the sink is opened."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ from flowlog.base.object_store.places import bucket_and_prefix, open_store
 from flowlog.errors import ConfigError
 from flowlog.io.writing.arrow_options import ColumnOptions, Decimals, sink_info
 from flowlog.io.writing.columns import KeyNames
-from flowlog.streams.connectors.clearing import Draft, DraftLostError, TargetFacts
+from flowlog.streams.connectors.clearing import StagedOutput, StagedOutputLostError, TargetFacts
 from flowlog.streams.connectors.protocols import (
     ConnectorError,
     Diagnosis,
@@ -31,7 +28,7 @@ from flowlog.streams.connectors.protocols import (
 from flowlog.streams.durations import Duration
 
 from .commits import STATE_FOLDER, has_commits, has_other_files
-from .drafts import FolderDraft, as_published, finish_publishing
+from .staged_outputs import StagedFolder, as_published, finish_publishing
 
 _ENDPOINT: Final = re.compile(r"https?://(?:[\w.-]+|\[[\da-fA-F:]+])(?::\d+)?(?:/[^@?]*)?")
 _S3_SETTINGS: Final = (
@@ -145,12 +142,12 @@ class _ParquetSink:
             )
 
     @contextmanager
-    def draft(
+    def stage_output(
         self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
-    ) -> Iterator[Draft]:
-        """Open a draft of the folder.
+    ) -> Iterator[StagedOutput]:
+        """Stage output for the folder.
 
-        The sinks of one folder share a draft, or each would delete what the other has published.
+        The sinks of one folder share a staged output, or each would delete what the other has published.
         """
         from .writer import clear_folder
 
@@ -158,14 +155,14 @@ class _ParquetSink:
         place = os.path.realpath(self.place) if is_local else self.place.rstrip("/")
         key = "parquet", place, self.s3.get("endpoint_url")
         with self._store() as store:
-            own = FolderDraft(store, run.id)
+            own = StagedFolder(store, run.id)
             files = shared.setdefault(key, own)
             try:
                 if files is own:
                     files.begin()
                 if replaced_ids is not None:
                     clear_folder(files, replaced_ids)
-                yield _ParquetDraft(files, self.columns)
+                yield _StagedParquetOutput(files, self.columns)
             finally:
                 shared.pop(key, None)
                 with suppress(ObjectStoreError):  # The next run cleans up.
@@ -183,13 +180,13 @@ class _ParquetSink:
 
 
 @dataclass(frozen=True, slots=True)
-class _ParquetDraft:
-    """One sink's `Draft`: its staged files, hidden until they are published.
+class _StagedParquetOutput:
+    """One sink's `StagedOutput`: its staged files, hidden until they are published.
 
-    Publishing it publishes the draft of the whole folder.
+    Publishing it publishes the staged output of the whole folder.
     """
 
-    files: FolderDraft
+    files: StagedFolder
     columns: ColumnOptions
 
     @contextmanager
@@ -200,7 +197,7 @@ class _ParquetDraft:
             yield ParquetWriter(self.files, run, self.columns)
 
     def publish(self) -> None:
-        with _translated(passing=DraftLostError):
+        with _translated(passing=StagedOutputLostError):
             self.files.publish()
 
 

@@ -9,8 +9,6 @@ workers that go on from FIRST, one creates the commit. Whoever finds the newest 
 So the offset does not depend on the Parquet files, and their owner may delete them.
 TOKEN is random, and ends with a dot and the batch's checksum, except in releases before 0.3.0.
 SINK is a digest of the sink's id. Since 0.5.0, the file `_flowlog/id-SINK` has the id itself.
-
-A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ _KEPT_COMMITS: Final = 3
 
 
 class Files(Protocol):
-    """The file operations that the sink needs. An object store has them, and so does a draft."""
+    """The file operations that the sink needs. An object store has them, and so does a staged output."""
 
     name: str
 

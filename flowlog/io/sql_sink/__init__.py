@@ -2,7 +2,7 @@
 
 `writer` creates the tables, and writes each batch with its `offsets`. Each `dialect` knows which columns
 hold a value exactly, writes the rows, and classes its errors. `unique_values` and `postponed` deal with
-rows that collide in a second unique index. `drafts` holds a whole run's batches in one transaction,
+rows that collide in a second unique index. `staged_outputs` holds a whole run's batches in one transaction,
 in which a `replacement` alters the table if need be (`altering`), and deletes its `stale_rows`. It
 asks before it destroys `other_values` than the sink's own.
 """
@@ -18,7 +18,7 @@ from flowlog.base.extras import require
 from flowlog.errors import ConfigError
 from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.io.writing.columns import KeyNames, layout_of
-from flowlog.streams.connectors.clearing import Draft, TargetFacts
+from flowlog.streams.connectors.clearing import StagedOutput, TargetFacts
 from flowlog.streams.connectors.protocols import (
     Diagnosis,
     OutsideResource,
@@ -140,12 +140,14 @@ class _SqlSink:
 
         return SqlInspection(self.url, *self._target_and_dialect(run), run.id).facts(own_ids)
 
-    def draft(
+    def stage_output(
         self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
-    ) -> AbstractContextManager[Draft]:
-        from .drafts import open_draft
+    ) -> AbstractContextManager[StagedOutput]:
+        from .staged_outputs import open_staged_output
 
-        return open_draft(self.url, *self._target_and_dialect(run), run, replaced_ids, shared)
+        return open_staged_output(
+            self.url, *self._target_and_dialect(run), run, replaced_ids, shared
+        )
 
     def _target_and_dialect(self, run: SinkRun) -> tuple[Target, Dialect]:
         from .dialect import Target

@@ -223,8 +223,8 @@ class Dialect(ABC):
 
     is_legacy = False
     """Whether the release 02b56778 has written the target. The writer sets it."""
-    draft_targets: Sequence[Target] = ()
-    """If its statements run in a draft's long transaction, all the tables that are written in it."""
+    staged_targets: Sequence[Target] = ()
+    """If its statements run in a staged output's long transaction, all the tables that are written in it."""
     has_row_locks = True
     """Whether other apps can write to the database while a transaction is open."""
     rolls_back_ddl = True
@@ -236,8 +236,8 @@ class Dialect(ABC):
     """Whether two names of columns that differ only in case are the same."""
 
     @property
-    def is_draft(self) -> bool:
-        return bool(self.draft_targets)
+    def is_staging(self) -> bool:
+        return bool(self.staged_targets)
 
     @abstractmethod
     def column_type(self, column: Column) -> str:
@@ -267,18 +267,18 @@ class Dialect(ABC):
         """Make other workers wait, so that only one creates the tables."""
 
     @abstractmethod
-    def begin_draft(self, connection: Connection) -> None:
+    def begin_staging(self, connection: Connection) -> None:
         """Let the transaction be long and idle, and disturb readers as little as possible."""
 
-    def commit_draft(self, connection: Connection) -> None:
+    def commit_staged_output(self, connection: Connection) -> None:
         connection.commit()
 
-    def end_draft_step(self, connection: Connection) -> None:
+    def end_staging_step(self, connection: Connection) -> None:
         """Check what a worker's commit would check, and end the settings that it would end."""
         return
 
-    def check_draft(self, connection: Connection) -> None:
-        """Check the constraints that have waited for the rows of all the draft's tables."""
+    def check_staged_output(self, connection: Connection) -> None:
+        """Check the constraints that have waited for the rows of all the staged output's tables."""
         return
 
     @abstractmethod

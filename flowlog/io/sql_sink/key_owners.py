@@ -47,11 +47,11 @@ class StoredOwners:
         self._is_allowed = False
         with self._dialect.unless_denied(connection):
             table.create(connection, checkfirst=True)
-            probe = self._digest("")  # Its own, because a draft keeps the row's lock.
+            probe = self._digest("")  # Its own, because a staged output keeps the row's lock.
             self._insert({probe: ""})
             self._delete([probe])
             is_own = table.c.table_name == self._name
-            # In MySQL the DELETE would wait for every row that another sink's draft has locked.
+            # In MySQL the DELETE would wait for every row that another sink's staged output has locked.
             if is_new_target and connection.execute(table.select().where(is_own).limit(1)).first():
                 connection.execute(table.delete().where(is_own))
             self._is_allowed = True

@@ -133,8 +133,8 @@ class MySql(Dialect):
     def begin_creating(self, connection: sa.Connection) -> None:
         _session(connection).lock_for_creating()
 
-    def begin_draft(self, connection: sa.Connection) -> None:
-        _session(connection).begin_draft()
+    def begin_staging(self, connection: sa.Connection) -> None:
+        _session(connection).begin_staging()
 
     def limit_lock_wait(self, connection: sa.Connection) -> None:
         _session(connection).query(f"SET lock_wait_timeout = {LOCK_WAIT_S}")

@@ -1,6 +1,6 @@
 """SQL sink: a session with MySQL or MariaDB that does not depend on the server's defaults.
 
-A *draft* is the one long transaction in which `flowlog run` or `flowlog dev` writes its results.
+`flowlog run` and `flowlog dev` stage their output in one long transaction.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class MySqlSession(_Connection):
 
     def __init__(self, url: DatabaseUrl) -> None:
         self.packet_bytes_max = 1 << 20
-        self._is_draft = False
+        self._is_staging = False
         parts = sa.make_url(url.with_scheme("mysql"))
         super().__init__(
             host=parts.host,
@@ -124,7 +124,7 @@ class MySqlSession(_Connection):
             return list(cursor.fetchall())
 
     def query(self, sql: str | bytes, unbuffered: bool = False) -> int:
-        """Run a statement, unless it is too long or would commit a draft.
+        """Run a statement, unless it is too long or would commit a staged output.
 
         The server would close the connection on a statement that is too long.
         """
@@ -132,8 +132,8 @@ class MySqlSession(_Connection):
         if len(data) + 1 >= self.packet_bytes_max:
             message = f"the row is larger than max_allowed_packet, {self.packet_bytes_max} bytes"
             raise pymysql.DataError(ER.NET_PACKET_TOO_LARGE, message)
-        # The server would commit the draft, even before it denies the statement.
-        if self._is_draft and data[:20].lstrip().startswith((b"CREATE", b"ALTER", b"DROP")):
+        # The server would commit the staged output, even before it denies the statement.
+        if self._is_staging and data[:20].lstrip().startswith((b"CREATE", b"ALTER", b"DROP")):
             message = (
                 "a table is missing or has changed, and a run cannot mend that while it writes"
             )
@@ -144,10 +144,10 @@ class MySqlSession(_Connection):
         """Set a timeout that frees the transaction's locks if this worker is paused or has vanished."""
         self.query(f"SET wait_timeout = {_PAUSE_MAX_S}")
 
-    def begin_draft(self) -> None:
+    def begin_staging(self) -> None:
         """Lift the limit on idle time. The session ends with this transaction."""
         self.query(f"SET {_IDLE_LIMITS}")
-        self._is_draft = True
+        self._is_staging = True
 
     def lock_for_creating(self) -> None:
         if self.rows("SELECT GET_LOCK(%s, 60)", _CREATING_LOCK) != [(1,)]:

@@ -117,7 +117,7 @@ class StoredOffsets:
 
     def forget_columns(self, *, emptied: Collection[str] = ()) -> None:
         """Delete the record of the columns, and note that these have been emptied."""
-        # By key, or MySQL would wait for the rows of other drafts.
+        # By key, or MySQL would wait for the rows of other staged outputs.
         for entry in self._columns(""):
             self._execute(self.table.delete().where(self._rows_of(entry)))
         for name in emptied:

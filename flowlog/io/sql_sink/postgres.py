@@ -45,7 +45,7 @@ from .target_rows import delete_rows
 
 _NAME_BYTES_MAX: Final = 63
 _CREATING_LOCK: Final = int.from_bytes(b"flowlog")
-_DRAFT_LIMITS: Final = (
+_STAGING_LIMITS: Final = (
     "SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL lock_timeout = '60s'"
 )
 _LONG_TRANSACTION: Final = """
@@ -130,21 +130,21 @@ class Postgres(Dialect):
 
     @property
     def _idle_limit(self) -> str:
-        """A draft has none, because it may wait for its user."""
-        return "" if self.is_draft else _IDLE_LIMIT
+        """A staged output has none, because it may wait for its user."""
+        return "" if self.is_staging else _IDLE_LIMIT
 
-    def begin_draft(self, connection: sa.Connection) -> None:
-        _driver(connection).execute(f"{_DRAFT_LIMITS}; {_EXACT_TEXTS}; {_LONG_TRANSACTION}")
+    def begin_staging(self, connection: sa.Connection) -> None:
+        _driver(connection).execute(f"{_STAGING_LIMITS}; {_EXACT_TEXTS}; {_LONG_TRANSACTION}")
 
-    def end_draft_step(self, connection: sa.Connection) -> None:
+    def end_staging_step(self, connection: sa.Connection) -> None:
         """Check the deferred constraints.
 
         No statement restores each constraint's own mode, so all wait for the end of the next step.
         """
         self.check_constraints_at_once(connection)
-        _driver(connection).execute(f"SET CONSTRAINTS ALL DEFERRED; {_DRAFT_LIMITS}")
+        _driver(connection).execute(f"SET CONSTRAINTS ALL DEFERRED; {_STAGING_LIMITS}")
 
-    def check_draft(self, connection: sa.Connection) -> None:
+    def check_staged_output(self, connection: sa.Connection) -> None:
         _driver(connection).execute("SET CONSTRAINTS ALL IMMEDIATE")
 
     def limit_lock_wait(self, connection: sa.Connection) -> None:
@@ -285,7 +285,7 @@ class Postgres(Dialect):
             execute(connection, f"ALTER TABLE {target.quoted} {action}")
 
     def check_constraints_at_once(self, connection: sa.Connection) -> None:
-        if names := batch_constraints(_driver(connection), self.draft_targets):
+        if names := batch_constraints(_driver(connection), self.staged_targets):
             _driver(connection).execute(f"SET CONSTRAINTS {names} IMMEDIATE")
 
     def class_of(self, error: BaseException) -> ErrorClass | None:
@@ -322,8 +322,8 @@ class Postgres(Dialect):
         """Copy rows into a temporary table, whose name changes with the types of the columns."""
         digest = zlib.crc32(repr((self._target.quoted, names, self._found)).encode())
         staged = f"pg_temp.flowlog_{digest:08x}"
-        # Deleted rows stay until the commit, and each later batch of a draft would scan them.
-        empty = "TRUNCATE" if self.is_draft else "DELETE FROM"
+        # Deleted rows stay until the commit, and each later batch of a staged output would scan them.
+        empty = "TRUNCATE" if self.is_staging else "DELETE FROM"
         driver.execute(
             f"CREATE TEMPORARY TABLE IF NOT EXISTS {staged} ON COMMIT DELETE ROWS"
             f" AS SELECT {names} FROM {self._target.quoted} WITH NO DATA; {empty} {staged}"

@@ -29,9 +29,9 @@ WHERE confrelid IN (TABLE own) AND NOT EXISTS (
 """
 """A table that is partitioned stands for its partitions, which the user may read only through it."""
 _DEFERRABLE: Final = """
-WITH drafted AS (SELECT to_regclass(name)::oid FROM unnest(%s::text[]) AS name)
+WITH staged_tables AS (SELECT to_regclass(name)::oid FROM unnest(%s::text[]) AS name)
 SELECT connamespace::regnamespace || '.' || quote_ident(conname),
-    bool_or(conrelid <> confrelid AND conrelid IN (TABLE drafted) AND confrelid IN (TABLE drafted))
+    bool_or(conrelid <> confrelid AND conrelid IN (TABLE staged_tables) AND confrelid IN (TABLE staged_tables))
 FROM pg_constraint
 WHERE condeferrable AND conparentid = 0 AND has_schema_privilege(connamespace, 'USAGE')
     AND NOT pg_is_other_temp_schema(connamespace)
@@ -44,12 +44,12 @@ def foreign_keys(driver: psycopg.Connection[Any], target: Target) -> list[Foreig
     return [ForeignKey(*row) for row in driver.execute(_FOREIGN_KEYS, {"table": target.quoted})]
 
 
-def batch_constraints(driver: psycopg.Connection[Any], draft_targets: Sequence[Target]) -> str:
+def batch_constraints(driver: psycopg.Connection[Any], staged_targets: Sequence[Target]) -> str:
     """The deferrable constraints that a batch must meet, for SET CONSTRAINTS; "" if there are none.
 
-    A draft's sinks write side by side, so a foreign key between their tables holds only at its end.
+    A staged output's sinks write side by side, so a foreign key between their tables holds only at its end.
     """
-    tables = sorted({target.quoted for target in draft_targets})
+    tables = sorted({target.quoted for target in staged_targets})
     if len(tables) < 2:
         return "ALL"
     waits = dict(driver.execute(_DEFERRABLE, [tables]).fetchall())

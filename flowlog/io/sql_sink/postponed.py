@@ -58,7 +58,7 @@ class StoredPostponed:
             self._dialect.begin_creating(self._connection)
             table.create(self._connection, checkfirst=True)
             log.info("created table %s", table.fullname)
-        probe = self.digest(())  # Its own, because a draft keeps the row's lock.
+        probe = self.digest(())  # Its own, because a staged output keeps the row's lock.
         self._execute(table.insert().values((probe, "", "", 0, 0, b"")))
         self._execute(table.update().where(table.c.digest == probe).values(next_offset=1))
         self.delete([probe])

@@ -1,12 +1,10 @@
 """SQL sink: replaces the rows that an earlier run has left in a table with the new results.
 
 Before the sinks write, it alters the table to fit them and deletes their offsets. Afterwards it
-deletes the rows that were not written again. All of that happens within a draft.
+deletes the rows that were not written again. All of that happens within a staged output.
 
 The record in `offsets` says what is the sinks' own: some columns, and a count of rows. Whatever else
 the replacement destroys is among its `Losses`, which need the user's word.
-
-A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations
@@ -34,8 +32,8 @@ from .target_rows import count_rows, delete_rows, has_rows, table_of
 class Replacement:
     """The replacement of one table's rows, by all the sinks that write it.
 
-    confirm: see `AskingDraft`.
-    replaced_ids: see `ClearableSink.draft`; None while no sink has asked for the replacement.
+    confirm: see `AskingStagedOutput`.
+    replaced_ids: see `ClearableSink.stage_output`; None while no sink has asked for the replacement.
     stale: set by `begin`, if the table has rows then that the results can keep.
     """
 

@@ -94,7 +94,7 @@ _CLASSES: Final[Mapping[int, ErrorClass]] = {
 }
 """By primary result code. Any other stops the sink. Source: https://www.sqlite.org/rescode.html."""
 _CONFLICTS: Final = sqlite3.SQLITE_CONSTRAINT_UNIQUE, sqlite3.SQLITE_CONSTRAINT_PRIMARYKEY
-_DRAFT_PAGES: Final = 50_000
+_STAGING_PAGES: Final = 50_000
 """So many changed pages, about 200 MB, wait in memory. Writing them to the file locks readers out."""
 _UNIQUE_INDEXES: Final = """
 SELECT name, partial, sql FROM pragma_index_list(?) LEFT JOIN sqlite_master USING (name)
@@ -213,7 +213,7 @@ class Sqlite(Dialect):
         else:
             connection.exec_driver_sql("BEGIN IMMEDIATE")
 
-    def commit_draft(self, connection: sa.Connection) -> None:
+    def commit_staged_output(self, connection: sa.Connection) -> None:
         """Commit, waiting for readers.
 
         A COMMIT that readers keep out leaves the transaction open, so it can be tried again.
@@ -260,8 +260,8 @@ class Sqlite(Dialect):
     def begin_creating(self, connection: sa.Connection) -> None:
         """Nothing to do. The transaction has the write lock already."""
 
-    def begin_draft(self, connection: sa.Connection) -> None:
-        connection.exec_driver_sql(f"PRAGMA cache_spill = {_DRAFT_PAGES}")
+    def begin_staging(self, connection: sa.Connection) -> None:
+        connection.exec_driver_sql(f"PRAGMA cache_spill = {_STAGING_PAGES}")
 
     def limit_lock_wait(self, connection: sa.Connection) -> None:
         """Nothing to do. The driver limits every wait to 5 s."""

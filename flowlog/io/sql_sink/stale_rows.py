@@ -1,10 +1,9 @@
 """SQL sink: tracks and deletes the rows of an earlier run that the new run does not write again.
 
-When a draft begins to replace a table's rows, all of them are *stale*. A row that a sink writes again
-is no longer stale, and keeps its id and its other columns. The rest are deleted at the draft's end.
+When a staged output begins to replace a table's rows, all of them are *stale*. A row that a sink writes
+again is no longer stale, and keeps its id and its other columns. The rest are deleted at the staged
+output's end.
 The stale rows are listed in memory, because the sink's user may lack the right to create a table.
-
-A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ Sinks = Sequence[tuple[Target, Dialect]]
 class StaleRows(ABC):
     """The base class for tracking a table's stale rows: earlier ones that are not written again.
 
-    Call its methods within a step of the draft's transaction.
+    Call its methods within a step of the staged output's transaction.
     """
 
     def __init__(

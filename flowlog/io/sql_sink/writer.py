@@ -82,8 +82,8 @@ class SqlWriter:
         Nothing is written yet.
 
         Args:
-            begin: what a draft has in place of the connection's transactions.
-            stale: the table's earlier rows, if a draft replaces them.
+            begin: what a staged output has in place of the connection's transactions.
+            stale: the table's earlier rows, if a staged output replaces them.
         """
         self._stale = stale
         sink_id = run.id
@@ -105,9 +105,9 @@ class SqlWriter:
         """The converters for the columns in `_found`, by place in a row."""
 
     def create_own_tables(self) -> None:
-        """Create flowlog's own tables before a draft begins.
+        """Create flowlog's own tables before a staged output begins.
 
-        Within the draft, other apps would wait for them, or they could not be created at all.
+        Within the staged output, other apps would wait for them, or they could not be created at all.
         """
         connection = self._connection
         dialect = self._dialect
@@ -129,7 +129,7 @@ class SqlWriter:
         connection = self._connection
         offsets = self._offsets
         with self._transaction():
-            if not self._dialect.is_draft:  # It would keep all other sinks from opening.
+            if not self._dialect.is_staging:  # It would keep all other sinks from opening.
                 self._dialect.begin_creating(connection)
             has_offsets_table = exists(connection, offsets.table)
             has_table = self._has_table()

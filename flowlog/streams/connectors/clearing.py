@@ -1,6 +1,6 @@
 """The protocols for sinks whose rows `flowlog dev` and `flowlog run` replace after an edit.
 
-The recomputed results go to a *draft*, which hides them until all are written.
+The recomputed results are *staged*: they stay hidden until all are written.
 
 A sink's *target* is the table, file or other system that it writes to.
 """
@@ -17,10 +17,10 @@ from flowlog.errors import FlowlogError
 from .protocols import SinkRun, SinkWriter
 
 
-class DraftLostError(FlowlogError):
-    """The error for a draft that has lost its writes, as with a lost connection.
+class StagedOutputLostError(FlowlogError):
+    """The error for a staged output that has lost its writes, as with a lost connection.
 
-    The run begins new drafts.
+    The run begins new staged outputs.
     """
 
     def __init__(self, message: str) -> None:
@@ -53,7 +53,7 @@ class TargetFacts:
         return self.has_other_rows and not self.keeps_other_rows
 
 
-class Draft(Protocol):
+class StagedOutput(Protocol):
     """A staging area that takes a sink's writes during one run.
 
     Readers of the target see none of them before `publish`.
@@ -62,7 +62,7 @@ class Draft(Protocol):
     def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
         """As `Sink.open`, in the sink's thread. A later writer sees what the earlier ones wrote.
 
-        It and its writer raise `DraftLostError` once any of that is gone.
+        It and its writer raise `StagedOutputLostError` once any of that is gone.
         """
         ...
 
@@ -73,7 +73,7 @@ class Draft(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Losses:
-    """What a draft destroys that is not recorded as its sink's own.
+    """What a staged output destroys that is not recorded as its sink's own.
 
     added_count: so many rows that others have added.
     risks: all else. Each completes the sentence "Replacing the rows would".
@@ -87,13 +87,13 @@ class Losses:
 
 
 @runtime_checkable
-class AskingDraft(Protocol):
-    """A draft whose losses depend on the results, so that it must ask while it runs."""
+class AskingStagedOutput(Protocol):
+    """A staged output whose losses depend on the results, so that it must ask while it runs."""
 
     def ask_with(self, confirm: Callable[[Losses], None]) -> None:
         """Set the function that raises unless the user agrees. Without one, all losses are refused.
 
-        The draft calls it before it makes any loss final, perhaps in a sink's thread.
+        The staged output calls it before it makes any loss final, perhaps in a sink's thread.
         """
         ...
 
@@ -104,7 +104,7 @@ class AskingDraft(Protocol):
 
 @runtime_checkable
 class ClearableSink(Protocol):
-    """A sink that can replace its rows through a draft.
+    """A sink that can replace its rows through a staged output.
 
     `own_ids`: each `SinkRun.id` that the app's sinks have had. The columns need not fit the code.
     """
@@ -113,17 +113,18 @@ class ClearableSink(Protocol):
         """Report who has written the target, without changing anything."""
         ...
 
-    def draft(
+    def stage_output(
         self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
-    ) -> AbstractContextManager[Draft]:
-        """Begin a draft. Leaving the block, or a kill, discards all that is not published.
+    ) -> AbstractContextManager[StagedOutput]:
+        """Begin to stage output. Leaving the block, or a kill, discards all that is not published.
 
-        A run begins the drafts of all its sinks, lets the sinks write side by side, and then publishes
-        one draft after the other.
+        A run begins the staged outputs of all its sinks, lets the sinks write side by side, and then
+        publishes one staged output after the other.
 
         Args:
             replaced_ids: the sink opens as a new one, and what it writes takes the place of the rows
-                of these sinks. With None, the draft goes on from the target as it is now.
-            shared: the same for all these drafts, so that those of one database can share a transaction.
+                of these sinks. With None, the staged output goes on from the target as it is now.
+            shared: the same for all these staged outputs, so that those of one database can share a
+                transaction.
         """
         ...

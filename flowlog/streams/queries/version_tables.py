@@ -21,7 +21,7 @@ from flowlog.streams.activity.rights import table_right
 from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.graph.names import HELD_SUFFIX, name_and_version, repartition_topic
+from flowlog.streams.topology.graph.names import STAGED_SUFFIX, name_and_version, repartition_topic
 from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 from flowlog.streams.transports.direct.transport import admin_of
@@ -134,7 +134,7 @@ class _StoreOwners(Owners):
 
     def is_gathered(self, table: str) -> bool:
         """Whether the table is that of a gathered view."""
-        return TaskId(self.number_of(table + HELD_SUFFIX), 0) in self._positions
+        return TaskId(self.number_of(table + STAGED_SUFFIX), 0) in self._positions
 
     def places_own_keys(self, table: str) -> bool:
         """Whether the table is known to be behind a repartition topic, with the usual partitioner."""

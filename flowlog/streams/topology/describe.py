@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from flowlog.streams.windows.kinds import WindowKind
 
 from .graph.connectors import DeclaredConnector
-from .graph.names import HELD_SUFFIX, INBOX
+from .graph.names import INBOX, STAGED_SUFFIX
 from .graph.nodes import Node, StoreNode
 from .graph.sends import sent_topics
 from .graph.topics import carrier_of
@@ -180,8 +180,8 @@ def _store(topology: Topology, sub_topology: SubTopology, node: StoreNode) -> di
 def _note_of_store(name: str) -> dict[str, str]:
     if name == INBOX:
         return {"note": "the input that waits for the gathered views"}
-    if name.endswith(HELD_SUFFIX):
-        return {"note": f"the rows that {name.removesuffix(HELD_SUFFIX)} has yet to publish"}
+    if name.endswith(STAGED_SUFFIX):
+        return {"note": f"the rows that {name.removesuffix(STAGED_SUFFIX)} has yet to publish"}
     return {}
 
 

@@ -322,7 +322,9 @@ class _Index:
             node.name: (sub, node) for sub, node in reversed(self.stores) if node.is_table
         }
         self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
-        self.gathered_tables = {node.held_table.name for _, node in self.stores if node.held_table}
+        self.gathered_tables = {
+            node.staged_table.name for _, node in self.stores if node.staged_table
+        }
         for sub in sub_topologies:
             for source in (*sub.sources, *sub.exchanges):
                 self.readers.setdefault(source.topic.name, sub)

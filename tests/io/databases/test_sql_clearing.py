@@ -18,10 +18,10 @@ def facts(db):
 
 
 def clear(db, value_type=int):
-    with fl.io.sql(db.url, table="t").draft(run_of(value_type), OWN, {}) as draft:
-        with draft.open(run_of(value_type)):
+    with fl.io.sql(db.url, table="t").stage_output(run_of(value_type), OWN, {}) as staged_output:
+        with staged_output.open(run_of(value_type)):
             pass
-        draft.publish()
+        staged_output.publish()
 
 
 def test_a_cleared_table_opens_as_a_new_one(db):
@@ -81,11 +81,11 @@ def test_rows_that_others_have_added_are_counted_until_the_table_is_cleared(db, 
         write(writer, ("a", None), ("never", None), ("b", 6), ("d", 7), ("e", 8))
     assert facts(db) == TargetFacts(is_local=True, has_own_offsets=True, added_count=1)
     run, asked = run_of(is_table=is_table), []
-    with fl.io.sql(db.url, table="t").draft(run, OWN, {}) as draft:
-        draft.ask_with(asked.append)
-        with draft.open(run) as writer:
+    with fl.io.sql(db.url, table="t").stage_output(run, OWN, {}) as staged_output:
+        staged_output.ask_with(asked.append)
+        with staged_output.open(run) as writer:
             write(writer, ("a", 1))
-        draft.publish()
+        staged_output.publish()
     assert asked == [Losses(added_count=1)]
     assert facts(db).added_count == 0
     add_by_hand(db)

@@ -1,4 +1,4 @@
-"""A draft destroys only what is recorded as its sink's own, and asks before it destroys any other value."""
+"""A staged output destroys only what is recorded as its sink's own, and asks before it destroys any other value."""
 
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
@@ -49,15 +49,16 @@ def replacing_all(db, *sinks, is_table=True):
     ]
     with ExitStack() as stack:
         ids, shared = [one.id for one in runs], {}
-        drafts = [
-            stack.enter_context(fl.io.sql(db.url, table=table).draft(one, ids, shared))
+        staged_outputs = [
+            stack.enter_context(fl.io.sql(db.url, table=table).stage_output(one, ids, shared))
             for (table, _), one in zip(sinks, runs, strict=True)
         ]
         yield [
-            stack.enter_context(draft.open(one)) for draft, one in zip(drafts, runs, strict=True)
+            stack.enter_context(staged_output.open(one))
+            for staged_output, one in zip(staged_outputs, runs, strict=True)
         ]
-        for draft in drafts:
-            draft.publish()
+        for staged_output in staged_outputs:
+            staged_output.publish()
 
 
 def work(db, *pairs, **options):
@@ -129,7 +130,7 @@ def test_another_type_asks_before_it_empties_a_row_of_others(db):
 
 @servers
 @on_servers
-def test_a_row_that_is_added_during_a_draft_does_not_become_the_sinks_own(db):
+def test_a_row_that_is_added_during_a_staged_output_does_not_become_the_sinks_own(db):
     run(db, ("a", 1))
     with replacing(db) as writer:
         write(writer, ("a", 2), ("b", 3))
@@ -316,10 +317,12 @@ def test_a_stream_with_add_columns_gets_its_new_column_before_its_rows_are_match
     run(db, ("a", 1), is_table=False)
     db.sql("UPDATE t SET note = 'mine'")
     sink_run = run_of(Wider, is_table=False)
-    with fl.io.sql(db.url, table="t", add_columns=True).draft(sink_run, [sink_run.id], {}) as draft:
-        with draft.open(sink_run) as writer:
+    with fl.io.sql(db.url, table="t", add_columns=True).stage_output(
+        sink_run, [sink_run.id], {}
+    ) as staged_output:
+        with staged_output.open(sink_run) as writer:
             write(writer, ("a", Wider(1, None)))
-        draft.publish()
+        staged_output.publish()
     assert db.sql("SELECT * FROM t") == [(1, "a", 1, "mine", None)]
 
 

@@ -1,4 +1,4 @@
-"""A draft that replaces a table's rows changes only what sinks have written."""
+"""A staged output that replaces a table's rows changes only what sinks have written."""
 
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -35,12 +35,12 @@ KINDS = (
 def replacing(db, value_type=int, *, agreed=None, **options):
     """`agreed`: a list, to which it adds each risk that it is asked about. Without one, it refuses."""
     run = run_of(value_type, **options)
-    with fl.io.sql(db.url, table="t").draft(run, [run.id], {}) as draft:
+    with fl.io.sql(db.url, table="t").stage_output(run, [run.id], {}) as staged_output:
         if agreed is not None:
-            draft.ask_with(lambda losses: agreed.extend(losses.risks))
-        with draft.open(run) as writer:
+            staged_output.ask_with(lambda losses: agreed.extend(losses.risks))
+        with staged_output.open(run) as writer:
             yield writer
-        draft.publish()
+        staged_output.publish()
 
 
 def run(db, *pairs, **options):
@@ -143,12 +143,15 @@ def test_a_row_whose_key_a_trigger_changes_is_not_taken_for_gone(my):
     run(my, (2, 1), (4, 1))
     my.sql("CREATE TRIGGER twice BEFORE INSERT ON t FOR EACH ROW SET new.key = 2 * new.key")
     sink_run = run_of(key_type=int)
-    with fl.io.sql(my.url, table="t").draft(sink_run, [sink_run.id], {}) as draft:
-        with draft.open(sink_run) as writer, pytest.raises(RuntimeError, match="under its key"):
+    with fl.io.sql(my.url, table="t").stage_output(sink_run, [sink_run.id], {}) as staged_output:
+        with (
+            staged_output.open(sink_run) as writer,
+            pytest.raises(RuntimeError, match="under its key"),
+        ):
             write(writer, (1, 10))
-        with draft.open(sink_run) as writer:
+        with staged_output.open(sink_run) as writer:
             write(writer, (1, 10))
-        draft.publish()
+        staged_output.publish()
     assert my.sql("SELECT * FROM t") == [(2, 10)]
 
 
@@ -248,7 +251,7 @@ def test_sqlite_never_declares_a_users_table_again(lite, pair):
     assert lite.sql("SELECT * FROM t") == [("a", 1)]
 
 
-def test_sqlite_takes_back_another_type_with_its_draft(lite):
+def test_sqlite_takes_back_another_type_with_its_staged_output(lite):
     run(lite, ("a", 1))
     lite.sql("CREATE INDEX mine ON t (value)")
     with pytest.raises(KeyboardInterrupt), replacing(lite, str):

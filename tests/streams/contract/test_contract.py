@@ -47,7 +47,7 @@ ONLY_WITHIN_A_BURST = {
     "change to join",
     "sweep",
     "replaced row",
-    "held row",
+    "staged row",
     "part of a commit batch",
 }
 """No store has these rows at rest. Workers are killed while they exist in tests/streams/runtime/jobs, in

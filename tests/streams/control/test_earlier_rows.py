@@ -12,8 +12,8 @@ import pytest
 import flowlog as fl
 from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.running.data_run import Consent
-from flowlog.running.drafts import Drafts
 from flowlog.running.earlier_rows import EarlierRows
+from flowlog.running.staged_outputs import StagedOutputs
 from flowlog.streams.connectors.protocols import SinkBatch, SinkRow
 from flowlog.streams.control.commands.recompute.code_record import CodeRecord
 from flowlog.streams.control.commands.recompute.recompute_plan import sinks_of
@@ -44,11 +44,11 @@ def session(data: str, *, files="in/*.jsonl", agrees=False) -> tuple[str, list[s
     warning = earlier.plan_dev(lambda found: risks.extend(found) or agrees)
     [sink] = sinks_of(app.topology())
     confirm = Consent(yes=agrees).confirm_replacing
-    with closing(Drafts(worker.admin, [sink], confirm, is_whole=False)) as drafts:
-        draft = drafts.begin(earlier.replaced_ids(CodeRecord()))[sink.name]
-        with draft.open(outside_run(worker.admin, sink)[1]) as writer:
+    with closing(StagedOutputs(worker.admin, [sink], confirm, is_whole=False)) as staged_outputs:
+        staged_output = staged_outputs.begin(earlier.replaced_ids(CodeRecord()))[sink.name]
+        with staged_output.open(outside_run(worker.admin, sink)[1]) as writer:
             writer.write(SinkBatch(0, [SinkRow("ada", data, 0, 0, ())], None, 1))
-        drafts.publish()
+        staged_outputs.publish()
     earlier.note_replaced()
     assert earlier.remember()
     return "; ".join(risks), [warning] if warning else []

@@ -18,7 +18,7 @@ from flowlog.config.sections import WorkerSettings
 from flowlog.errors import FlowlogError
 from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.running.data_run import Consent
-from flowlog.running.drafts import Drafts
+from flowlog.running.staged_outputs import StagedOutputs
 from flowlog.running.trial import Trial
 from flowlog.streams.connectors.protocols import SinkBatch, SinkRow
 from flowlog.streams.control.commands.recompute.code_record import RecordFile
@@ -148,16 +148,16 @@ class Dev:
         return decision.action
 
     def replace_targets(self) -> None:
-        """Publish drafts without rows, as a test's worker runs no sinks."""
+        """Publish staged outputs without rows, as a test's worker runs no sinks."""
         file = RecordFile(self.folder, self.module.app.name)
         record = file.read()
         sinks = [
             sink for sink in self.module.app.topology().connectors if sink.name in record.replacing
         ]
         confirm = Consent(yes=bool(self.risks)).confirm_replacing
-        with closing(Drafts(self.admin, sinks, confirm, is_whole=False)) as drafts:
-            drafts.begin(dict.fromkeys(record.replacing, record.sink_ids))
-            drafts.publish()
+        with closing(StagedOutputs(self.admin, sinks, confirm, is_whole=False)) as staged_outputs:
+            staged_outputs.begin(dict.fromkeys(record.replacing, record.sink_ids))
+            staged_outputs.publish()
         file.update(replacing={})
 
     def rows(self, table: str = "spent") -> dict:

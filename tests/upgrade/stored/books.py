@@ -100,10 +100,15 @@ class Answers:
 
 def stall_gathering():
     """With "parts", a part waits for its writer's next one. With "rows", a table publishes only one row."""
-    from flowlog.streams.operators.gathering.held_rows import HeldRows, Hold
     from flowlog.streams.operators.gathering.inbox import Inbox
 
-    receive, exchange = Inbox._receive, HeldRows.exchange
+    try:
+        from flowlog.streams.operators.gathering.staged_rows import Hold, StagedRows
+    except ImportError:  # An earlier release.
+        from flowlog.streams.operators.gathering.held_rows import HeldRows as StagedRows
+        from flowlog.streams.operators.gathering.held_rows import Hold
+
+    receive, exchange = Inbox._receive, StagedRows.exchange
 
     def receive_part(inbox, part):
         if is_held("parts"):
@@ -121,7 +126,7 @@ def stall_gathering():
             rows.step_rows = 1
             exchange(rows, flushed, is_settled=is_settled)
 
-    Inbox._receive, HeldRows.exchange = receive_part, publish_first_row
+    Inbox._receive, StagedRows.exchange = receive_part, publish_first_row
 
 
 if answers := os.environ.get("BOOKS_ANSWERS"):

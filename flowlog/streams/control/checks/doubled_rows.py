@@ -4,10 +4,9 @@ They apply to every worker, however it is started.
 
 A sink's id names its topic. On another cluster or data folder, the sink therefore finds no offsets in
 its target, and begins at the start. `flowlog dev` and `flowlog run` may replace the earlier rows: their
-sinks then open drafts, in which the guard finds none.
+sinks then open staged outputs, in which the guard finds none.
 
-A sink's *target* is the table, file or other system that it writes to. A *draft* takes a sink's writes
-under `flowlog run` or `flowlog dev`, and hides them until it is published.
+A sink's *target* is the table, file or other system that it writes to.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Finds out from an app's topics which of its SQL views are gathered, and which are partitioned.
 
 A view keeps the plan that it began with, because its state is partitioned for that plan. Only a partitioned
-view has repartition topics, and only a gathered one has a changelog for held rows, which is created before
-its others. A reset deletes all of these, and a rebuild uses other names, so both let a view begin anew.
+view has repartition topics, and only a gathered one has a changelog for staged rows, which is created
+before its others. A reset deletes all of these, and a rebuild uses other names, so both let a view
+begin anew.
 
 Some clusters have an app's topics made in advance, or ACLs for each of them by name. If those were chosen
 for a release without gathered views, a new view is partitioned too.
@@ -17,7 +18,7 @@ from flowlog.streams.control.creating import is_hidden
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.compile import with_stored_views
 from flowlog.streams.topology.graph.names import (
-    HELD_SUFFIX,
+    STAGED_SUFFIX,
     application_id,
     changelog_topic,
     gather_topic,
@@ -93,7 +94,7 @@ class _Version:
         is_partitioned = counts.get(changelog_topic(app, view), 0) > 1 or any(
             repartition_topic(app, step.name) in counts for step in plan.exchange_steps
         )
-        if changelog_topic(app, view + HELD_SUFFIX) in counts:
+        if changelog_topic(app, view + STAGED_SUFFIX) in counts:
             # With the topics of both plans, somebody else has made those of one.
             return not is_partitioned or self._last_inputs.get(view) == gather_topic(app)
         if is_partitioned:

@@ -108,7 +108,7 @@ class Connectors:
     def set_hurry(self, *, is_handing_over: bool) -> None:
         """See `Turn.hurry`."""
         for loop in self._loops:
-            is_urgent = is_handing_over or self._is_flushing or loop.draft is not None
+            is_urgent = is_handing_over or self._is_flushing or loop.staged_output is not None
             (loop.hurry.set if is_urgent else loop.hurry.clear)()
 
     def keep_in_step(self, sources: Collection[str]) -> None:
@@ -155,7 +155,7 @@ class Connectors:
 
     @property
     def open_sinks(self) -> set[str]:
-        """The sinks that have their targets or their drafts open. For any thread."""
+        """The sinks that have their targets or their staged outputs open. For any thread."""
         return {loop.status.name for loop in self._loops if loop.is_open}
 
     def fail(self, error: ConnectorError) -> None:
@@ -163,15 +163,15 @@ class Connectors:
         self._failure = error
 
     def release_sinks(
-        self, drafts: Mapping[str, Sink] | None = None, names: Collection[str] | None = None
+        self, staged_outputs: Mapping[str, Sink] | None = None, names: Collection[str] | None = None
     ) -> None:
         """Let these sinks, or all, open their targets again.
 
-        Any thread may call it. `drafts`: by name, what sinks write to in place of their targets.
+        Any thread may call it. `staged_outputs`: by name, what sinks write to in place of their targets.
         """
         for loop in self._loops:
             if names is None or loop.status.name in names:
-                loop.draft = (drafts or {}).get(loop.status.name)
+                loop.staged_output = (staged_outputs or {}).get(loop.status.name)
                 loop.may_open_target = True
 
     def flush_sinks(self) -> None:
@@ -219,7 +219,7 @@ class _ConnectorLoop:
         self.is_awaited = self.is_held = False
         self.may_open_target = True
         self.is_open = False
-        self.draft: Sink | None = None
+        self.staged_output: Sink | None = None
         self._connector = connector
         self.fills_table = fills_table
         self._pause_s = RETRY_PAUSE_S.first
@@ -315,7 +315,9 @@ class _ConnectorLoop:
         turn.is_recalled = lambda: not self.may_open_target
         try:
             if self.may_open_target:  # Another thread may have held it before `is_open` was set.
-                yield from run_sink(replace(sink, sink=self.draft or sink.sink), turn, self.status)
+                yield from run_sink(
+                    replace(sink, sink=self.staged_output or sink.sink), turn, self.status
+                )
         finally:
             self.is_open = False
             turn.target_waits.end("other")  # The next attempt begins by opening the target.

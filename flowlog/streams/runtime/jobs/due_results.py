@@ -7,7 +7,7 @@ takes no input and its time stands still, also for the later steps and tasks, so
 same as if all had come at once. Each commit says how far the step is.
 
 Gathered views publish nothing in the middle of a change, so a commit there only moves their rows to a store
-of held rows. Their task therefore defers its commits while the change fits in memory; see
+of staged rows. Their task therefore defers its commits while the change fits in memory; see
 docs/decisions/0275-native-rows.md.
 """
 

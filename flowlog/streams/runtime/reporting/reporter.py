@@ -40,8 +40,8 @@ from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.transaction_holds import WaitingHold
 from flowlog.streams.topology.graph.names import (
-    HELD_SUFFIX,
     INBOX,
+    STAGED_SUFFIX,
     name_and_version,
     serves_gathering,
 )
@@ -158,11 +158,11 @@ def _steps(
 
 
 def _by_shown_step(graph: Graph, seconds: dict[str, float]) -> dict[str, float]:
-    """The times, with that of held rows under their view, and that of the inbox under its topic."""
+    """The times, with that of staged rows under their view, and that of the inbox under its topic."""
     shown: dict[str, float] = {}
     for step, step_s in seconds.copy().items():
         task = graph.views_task
-        name = task.topic if task and step == INBOX else step.removesuffix(HELD_SUFFIX)
+        name = task.topic if task and step == INBOX else step.removesuffix(STAGED_SUFFIX)
         shown[name] = shown.get(name, 0.0) + step_s
     return shown
 

@@ -102,7 +102,7 @@ class OperatorStage:
         self.on_late: Callable[[], None] | None = None
         """If it is set, it is called for records that came too late."""
         self.before_publishing: Callable[[Flushed], None] | None = None
-        """If it is set, it may replace all that the operator has flushed; see `HeldRows`."""
+        """If it is set, it may replace all that the operator has flushed; see `StagedRows`."""
         self.warns = True
         self._advanced_ms = self._due_until_ms = self.now_ms
         """The times of the last `advance` whose results are all emitted, and of the one after it."""

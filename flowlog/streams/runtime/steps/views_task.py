@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from flowlog.streams.operators.changing_rows.clock_rows import ClockRows
-from flowlog.streams.operators.gathering.held_rows import HeldRows, Hold, WithHeldRows
+from flowlog.streams.operators.gathering.staged_rows import Hold, StagedRows, WithStagedRows
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.topology.graph.nodes import Node
@@ -36,9 +36,9 @@ class _View:
     last_answer: while it mixes two answers, the table as it was before. A task that starts meanwhile has none.
     """
 
-    held: HeldRows
+    staged: StagedRows
     stages: Sequence[OperatorStage]
-    earlier: Sequence[HeldRows]
+    earlier: Sequence[StagedRows]
     names: Collection[str]
     last_answer: StoreSnapshot | None = None
 
@@ -56,8 +56,8 @@ class ViewsTask:
         filling_stores: Callable[[], Collection[str]],
     ) -> None:
         """`filling_stores` returns the stores that a backfill has yet to bring rows to."""
-        self._held_nodes = {
-            node.held_table: node for node in sub_topology.stores if node.held_table
+        self._staged_nodes = {
+            node.staged_table: node for node in sub_topology.stores if node.staged_table
         }
         self._wall_clock = wall_clock
         self._now_ms = wall_clock()
@@ -73,33 +73,33 @@ class ViewsTask:
 
     def stores_for(self, node: Node, stores: Mapping[str, Store]) -> Mapping[str, Store]:
         """The task's stores as a step's operator sees them."""
-        if (held := self._held_nodes.get(cast(Any, node))) is None:
+        if (staged := self._staged_nodes.get(cast(Any, node))) is None:
             return stores
         is_holding = partial(self._has_stored_rows, node.name)
-        store = WithHeldRows(stores[node.name], stores[held.name], is_holding)
+        store = WithStagedRows(stores[node.name], stores[staged.name], is_holding)
         return {**stores, node.name: cast(Store, store)}
 
     def bind(self, pipeline: Pipeline) -> None:
-        """Put each view's held rows between its table and the commit."""
+        """Put each view's staged rows between its table and the commit."""
         stages: dict[Node, OperatorStage] = {
             stage.node: stage for stage in pipeline.operator_stages
         }
         inbox = pipeline.operator_stages[0]
         self._clocks = [stage for stage in stages.values() if isinstance(stage.operator, ClockRows)]
-        for table, held_node in self._held_nodes.items():
-            if not isinstance(held := stages[held_node].operator, HeldRows):
+        for table, staged_node in self._staged_nodes.items():
+            if not isinstance(staged := stages[staged_node].operator, StagedRows):
                 continue  # A rebuild leaves the view out.
             before = reachable([table], lambda step: (*step.parents, *step.tables_read))
             earlier = [
-                self._views[step.name].held for step in before - {table} if self._is_view(step)
+                self._views[step.name].staged for step in before - {table} if self._is_view(step)
             ]
             own = [inbox, *(stages[step] for step in before & stages.keys())]
-            view = _View(held, own, earlier, {step.public_name for step in before})
+            view = _View(staged, own, earlier, {step.public_name for step in before})
             self._views[table.name] = view
-            held.is_filling = partial(self._is_filling, view)
-            held.is_incomplete = partial(self._is_incomplete, view)
-            held.follows_due_step = view.has_due_step
-            held.settle = self._tick
+            staged.is_filling = partial(self._is_filling, view)
+            staged.is_incomplete = partial(self._is_incomplete, view)
+            staged.follows_due_step = view.has_due_step
+            staged.settle = self._tick
             stages[table].before_publishing = partial(self._exchange, view)
 
     # Publishing
@@ -107,7 +107,7 @@ class ViewsTask:
     @property
     def awaits_commit(self) -> bool:
         """Whether a view holds rows. With further input first, it might never get to publish them."""
-        return any(view.held.awaits_commit for view in self._views.values())
+        return any(view.staged.awaits_commit for view in self._views.values())
 
     def has_answer(self, table: str) -> bool:
         """Whether a table can be queried. Any thread may ask."""
@@ -115,12 +115,15 @@ class ViewsTask:
         if view is None:
             return True
         is_unanswered = any(name in view.names for name in self.unanswered)
-        return not is_unanswered and Hold.NO_ANSWER not in (view.held.hold, view.held.stored_hold)
+        return not is_unanswered and Hold.NO_ANSWER not in (
+            view.staged.hold,
+            view.staged.stored_hold,
+        )
 
     def is_mixed(self, table: str) -> bool | None:
         """Whether the last flush leaves a table without one whole answer; None if it is no view's."""
         view = self._views.get(table)
-        return None if view is None else view.held.hold >= Hold.MIXED_ANSWERS
+        return None if view is None else view.staged.hold >= Hold.MIXED_ANSWERS
 
     def last_answer_of(self, table: str) -> StoreSnapshot | None:
         """See `_View.last_answer`. Any thread may read it, and none may close it."""
@@ -131,23 +134,23 @@ class ViewsTask:
     def writing(self, table: str, store: Store) -> Iterator[None]:
         """Surround a commit's write to a store, to keep the last answer for scans during a large change."""
         view = self._views.get(table)
-        if view and view.held.hold == Hold.MIXED_ANSWERS and not store.position().is_mixed:
+        if view and view.staged.hold == Hold.MIXED_ANSWERS and not store.position().is_mixed:
             view.last_answer = store.snapshot()
         yield
-        if view and view.held.hold != Hold.MIXED_ANSWERS:
+        if view and view.staged.hold != Hold.MIXED_ANSWERS:
             view.last_answer = None  # The snapshot ends with its last reader.
 
-    def held_rows_of(self, table: str) -> HeldRows | None:
-        """Return the rows held for a view's table, or None if a rebuild leaves the view out."""
+    def staged_rows_of(self, table: str) -> StagedRows | None:
+        """Return the rows staged for a view's table, or None if a rebuild leaves the view out."""
         view = self._views.get(table)
-        return None if view is None else view.held
+        return None if view is None else view.staged
 
     def _is_view(self, step: Node) -> bool:
-        return step in self._held_nodes and step.name in self._views
+        return step in self._staged_nodes and step.name in self._views
 
     def _has_stored_rows(self, table: str) -> bool:
         view = self._views.get(table)
-        return view is None or bool(view.held.stored_hold)
+        return view is None or bool(view.staged.stored_hold)
 
     def _is_filling(self, view: _View) -> bool:
         if any(name in view.names and self.is_incomplete(name) for name in self.unanswered):
@@ -159,13 +162,13 @@ class ViewsTask:
         return any(map(self.is_incomplete, view.names))
 
     def _exchange(self, view: _View, flushed: Flushed) -> None:
-        held = view.held
-        if flushed.changes or held.hold:
-            held.may_publish_all = self.has_change_in_memory
-            held.exchange(flushed, is_settled=self._is_settled(view))
+        staged = view.staged
+        if flushed.changes or staged.hold:
+            staged.may_publish_all = self.has_change_in_memory
+            staged.exchange(flushed, is_settled=self._is_settled(view))
 
     def _is_settled(self, view: _View) -> bool:
-        if any(held.hold for held in view.earlier) or self._is_filling(view):
+        if any(staged.hold for staged in view.earlier) or self._is_filling(view):
             return False
         if self._is_incomplete(view):
             return False

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 
 from flowlog.streams.connectors.answer_marks import GOES_ON, NEXT_COMMIT
-from flowlog.streams.operators.gathering.held_rows import HeldRows
+from flowlog.streams.operators.gathering.staged_rows import StagedRows
 from flowlog.streams.runtime.results.outputs import Outputs
 from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.steps.views_task import ViewsTask
@@ -45,14 +45,16 @@ class SinkAnswers:
     def mark(self) -> None:
         """After a flush, mark the rows that the commit is about to send."""
         for sink in self._sinks:
-            if (held := self._views.held_rows_of(sink.table.name)) is not None:
-                self._mark(sink, held)
+            if (staged := self._views.staged_rows_of(sink.table.name)) is not None:
+                self._mark(sink, staged)
 
-    def _mark(self, sink: _Sink, held: HeldRows) -> None:
+    def _mark(self, sink: _Sink, staged: StagedRows) -> None:
         outputs = self._outputs
-        if held.is_publishing:
+        if staged.is_publishing:
             outputs.add_header(sink.topic, NEXT_COMMIT)
         elif outputs.has_rows(sink.topic):
             outputs.add_header(sink.topic, GOES_ON, end=-1)
-        elif held.closing_row is not None:  # Only a row can tell the sink that the answer is whole.
-            self._bind_rows(sink.table, [sink.writer])([held.closing_row])
+        elif (
+            staged.closing_row is not None
+        ):  # Only a row can tell the sink that the answer is whole.
+            self._bind_rows(sink.table, [sink.writer])([staged.closing_row])

@@ -113,7 +113,7 @@ class WaitingHold(TaskHold):
         waiting.keep_cuts(views)
         self.frontiers = Frontiers(views, waiting)
         assert task.pipeline.views is not None, "it is the views' task"
-        tables = [view for view in views if task.pipeline.views.held_rows_of(view) is not None]
+        tables = [view for view in views if task.pipeline.views.staged_rows_of(view) is not None]
         self.streams = views.keys() - tables
         task.pipeline.views.is_incomplete = self._is_incomplete
         task.pipeline.views.unanswered = frozenset(

@@ -10,7 +10,7 @@ from flowlog.errors import ConfigError
 
 UNREPORTED_SUFFIXES: Final = "-unreported", "-unreported-rows"
 """Of the stores that hold the failed rows of views."""
-HELD_SUFFIX: Final = "-flowlog-held"
+STAGED_SUFFIX: Final = "-flowlog-held"
 """Of the store with the rows that a view has yet to publish."""
 INBOX: Final = "flowlog-views"
 """The first step of the views' task, after which the gather topic is named too."""
@@ -76,7 +76,7 @@ def is_outbox_topic(topic: str) -> bool:
 
 def serves_gathering(store: str) -> bool:
     """Whether a store is one that the views' task adds to those of the app's steps."""
-    return store == INBOX or store.endswith(HELD_SUFFIX)
+    return store == INBOX or store.endswith(STAGED_SUFFIX)
 
 
 def routed_topic(app: str, topic: str) -> str:

@@ -6,7 +6,7 @@ transfer may be in the credits before it is in the debits. Gathered views have o
     the tasks of the inputs                                      the views' task
 
     transfers-0  ─┬─ key by payee ─┐                             ┌─ credits ─┐
-                  └─ key by payer ─┤                             │           ├─ join ─ total ─ (held rows)
+                  └─ key by payer ─┤                             │           ├─ join ─ total ─ (staged rows)
     transfers-1  ─┬─ key by payee ─┼─ the gather topic ─ inbox ──┴─ debits ──┘
                   └─ key by payer ─┘
 
@@ -26,9 +26,9 @@ from typing import Any
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.topology.analysis.view_plans import plan_views
 from flowlog.streams.topology.analysis.view_promises import with_view_promises
-from flowlog.streams.topology.graph.names import HELD_SUFFIX, INBOX, changelog_topic, gather_topic
+from flowlog.streams.topology.graph.names import INBOX, STAGED_SUFFIX, changelog_topic, gather_topic
 from flowlog.streams.topology.graph.nodes import Node, SourceNode
-from flowlog.streams.topology.graph.nodes.gathering import HeldRowsNode, InboxNode
+from flowlog.streams.topology.graph.nodes.gathering import InboxNode, StagedRowsNode
 from flowlog.streams.topology.graph.topics import Exchange, Topic
 from flowlog.streams.topology.graph.walks import leads_to_state, reachable, steps_in_task
 
@@ -88,8 +88,8 @@ def gather_source(readers: Sequence[Root]) -> tuple[SourceNode, InboxNode]:
     return source, inbox
 
 
-def with_held_rows(steps: Iterable[Node]) -> Iterator[Node]:
-    """The steps of the views' task, with a store for held rows right after each view's table."""
+def with_staged_rows(steps: Iterable[Node]) -> Iterator[Node]:
+    """The steps of the views' task, with a store for staged rows right after each view's table."""
     for step in steps:
         yield step
         if (
@@ -98,4 +98,4 @@ def with_held_rows(steps: Iterable[Node]) -> Iterator[Node]:
             and table.in_view
             and table.name == table.public_name
         ):
-            yield HeldRowsNode(name=table.name + HELD_SUFFIX, table=table, step=table)
+            yield StagedRowsNode(name=table.name + STAGED_SUFFIX, table=table, step=table)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from flowlog.streams.topology.graph.names import HELD_SUFFIX
+from flowlog.streams.topology.graph.names import STAGED_SUFFIX
 from flowlog.streams.topology.graph.nodes import (
     Node,
     source_topics,
@@ -37,7 +37,7 @@ def add_internal_topics(app: Compilation) -> None:
         names = map(app.topology.changelog_of, part.stores)
         changelogs += [InternalTopic(name, "changelog", _CHANGELOG, like) for name in names]
     # A worker that starts while another creates the topics must see these first; see `stored_views`.
-    changelogs.sort(key=lambda topic: not topic.name.endswith(f"{HELD_SUFFIX}-changelog"))
+    changelogs.sort(key=lambda topic: not topic.name.endswith(f"{STAGED_SUFFIX}-changelog"))
     app.update(internal_topics=(*topics, *changelogs))
 
 

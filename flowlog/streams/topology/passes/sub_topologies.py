@@ -35,7 +35,7 @@ from flowlog.streams.topology.topology import (
 )
 
 from .compilation import Compilation, Root
-from .gathering import gather_source, with_held_rows
+from .gathering import gather_source, with_staged_rows
 from .passing_rows import unreported_stores
 from .steps import check_unique
 
@@ -69,7 +69,7 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
     is_views_task = isinstance(roots[0].topic, Exchange)
     steps = app.steps_behind(roots)
     if is_views_task:
-        steps = list(with_held_rows(steps))
+        steps = list(with_staged_rows(steps))
     steps += dict.fromkeys(history for step in steps if (history := step.history_read))
     # Steps fail while they are flushed, so the stores of their failures come last.
     steps += list(unreported_stores(steps))

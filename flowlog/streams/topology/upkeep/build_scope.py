@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from flowlog.streams.topology.analysis.upstream import steps_behind
-from flowlog.streams.topology.graph.names import HELD_SUFFIX
+from flowlog.streams.topology.graph.names import STAGED_SUFFIX
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.walks import reachable, steps_from
 from flowlog.streams.topology.topology import Topology, all_steps
@@ -62,7 +62,7 @@ def _needed_for(topology: Topology, targets: Iterable[Node]) -> set[Node]:
     """The stores among the targets, and all steps that give them records, rows or their time."""
     steps = all_steps(topology)
     companions = [node for _, node in topology.stores() if node.keeps_earlier_rows]
-    companions += [node for _, node in topology.stores() if node.name.endswith(HELD_SUFFIX)]
+    companions += [node for _, node in topology.stores() if node.name.endswith(STAGED_SUFFIX)]
     failures = [node for _, node in topology.stores() if node.failing_steps]
     writers = {
         source.node: written.node

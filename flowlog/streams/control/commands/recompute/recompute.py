@@ -323,7 +323,7 @@ class Recompute:
         self.edit = replace(self.edit, record=record)
 
     def _write_record(self, record: CodeRecord) -> None:
-        """Write the record. The next worker's drafts replace the targets, and other workers keep out."""
+        """Write the record. The next worker's staged outputs replace the targets, and other workers keep out."""
         note_recompute(self._admin, self._live, is_done=not (record.kept or record.replacing))
         self._file.write(record)
 

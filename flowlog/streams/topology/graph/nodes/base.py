@@ -672,7 +672,7 @@ class StoreNode(OperatorNode, ABC):
         return [] if self.schedule is None else [self.schedule]
 
     @property
-    def held_table(self) -> StoreNode | None:
+    def staged_table(self) -> StoreNode | None:
         """The table of a gathered view whose unpublished rows this store holds."""
         return None
 

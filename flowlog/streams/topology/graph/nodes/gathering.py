@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from flowlog.streams.operators.gathering.held_rows import HELD_ROWS_LAYOUT, HeldRows
 from flowlog.streams.operators.gathering.inbox import INBOX_LAYOUT, Inbox
+from flowlog.streams.operators.gathering.staged_rows import STAGED_ROWS_LAYOUT, StagedRows
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.topology.graph.topics import Exchange
@@ -43,21 +43,21 @@ class InboxNode(StoreNode):
 
 
 @dataclass(eq=False, kw_only=True)
-class HeldRowsNode(SideStoreNode):
+class StagedRowsNode(SideStoreNode):
     """An auxiliary store for the rows that a view's table has yet to publish."""
 
     table: StoreNode
 
     @property
-    def held_table(self) -> StoreNode:
+    def staged_table(self) -> StoreNode:
         return self.table
 
     def declare_rows(self) -> StoreLayout:
-        return HELD_ROWS_LAYOUT
+        return STAGED_ROWS_LAYOUT
 
-    def build(self, context: StepContext) -> HeldRows:
+    def build(self, context: StepContext) -> StagedRows:
         table = self.table
         stores = context.stores
-        return HeldRows(
+        return StagedRows(
             stores[self.name], stores[table.name], table.stored_value, table.result_serde.decode
         )

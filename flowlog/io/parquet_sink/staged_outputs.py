@@ -1,15 +1,14 @@
 """Parquet sink: stages a run's changes to a folder, and publishes them together at the end.
 
-Writers use the draft as their store, and it notes what they would change.
+Writers use the staged output as their store, and it notes what they would change.
 
-    _flowlog/draft-APP-TOKEN.open          1. says that the draft exists
+    _flowlog/draft-APP-TOKEN.open          1. says that the staged output exists
     _flowlog/draft-APP-TOKEN.N.staged      2. each new file, under a name that no reader matches
     _flowlog/draft-APP-TOKEN.plan          3. created if absent: the files to delete and to move
 
-The plan decides. Whoever finds one carries it out, and then deletes the draft's files, the plan last. It
-deletes no file whose name a move fills, so it is safe to repeat. An empty plan discards the draft.
-
-A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
+The plan decides. Whoever finds one carries it out, and then deletes the staged output's files, the plan
+last. It deletes no file whose name a move fills, so it is safe to repeat. An empty plan discards the
+staged output.
 """
 
 from __future__ import annotations
@@ -24,16 +23,16 @@ from typing import Final
 import msgspec
 
 from flowlog.base.object_store import ObjectStore
-from flowlog.streams.connectors.clearing import DraftLostError
+from flowlog.streams.connectors.clearing import StagedOutputLostError
 
 from .commits import STATE_FOLDER, Files, short_id
 
-_DRAFT: Final = "draft-"
+_PREFIX: Final = "draft-"
 _PLAN: Final = ".plan"
 
 
 class _Plan(msgspec.Struct, frozen=True):
-    """The steps that publish a draft.
+    """The steps that publish a staged output.
 
     moved: by a file's new path, its present one.
     emptied: the folders to delete, the inner ones first.
@@ -59,8 +58,8 @@ class _Plan(msgspec.Struct, frozen=True):
             files.delete_empty_folder(folder)
 
 
-class FolderDraft:
-    """A folder's draft: a thread-safe view of its files as they will be once it is published.
+class StagedFolder:
+    """A folder's staged output: a thread-safe view of its files as they will be once it is published.
 
     Until then, `create` is the only file operation that writes to the store.
     """
@@ -68,8 +67,8 @@ class FolderDraft:
     def __init__(self, store: ObjectStore, sink_id: str = "") -> None:
         self.name = store.name
         self._store = store
-        self._app_prefix = f"{_DRAFT}{short_id(sink_id.partition('/')[0])}-"
-        self._draft = self._app_prefix + uuid.uuid4().hex
+        self._app_prefix = f"{_PREFIX}{short_id(sink_id.partition('/')[0])}-"
+        self._staged_output = self._app_prefix + uuid.uuid4().hex
         self._numbers = count()
         self._lock = threading.RLock()
         self._listings: dict[str, dict[str, int]] = {}
@@ -80,11 +79,11 @@ class FolderDraft:
         self._is_over = self._is_published = False
 
     def begin(self) -> None:
-        """Discard the app's earlier drafts, whose runs were killed."""
+        """Discard the app's earlier staged outputs, whose runs were killed."""
         finish_publishing(self._store)
         names = self._store.sizes(STATE_FOLDER, self._app_prefix)
-        for draft in {name.partition(".")[0] for name in names}:
-            _discard(self._store, draft)
+        for staged_output in {name.partition(".")[0] for name in names}:
+            _discard(self._store, staged_output)
         self._store.create(self._path(".open"), b"")
 
     def publish(self) -> None:
@@ -98,14 +97,14 @@ class FolderDraft:
             plan = msgspec.json.encode(_Plan(deleted, moved, self._emptied))
             if not self._store.create(self._path(_PLAN), plan):
                 raise self._lost()
-            _finish(self._store, self._draft)
+            _finish(self._store, self._staged_output)
             self._is_published = True
 
     def close(self) -> None:
         with self._lock:
             self._is_over = True
             if not self._is_published:
-                _discard(self._store, self._draft)
+                _discard(self._store, self._staged_output)
 
     def create(self, path: str, content: bytes) -> bool:
         with self._lock:
@@ -127,7 +126,7 @@ class FolderDraft:
             return content
 
     def sizes(self, folder: str, prefix: str = "") -> dict[str, int]:
-        """List a folder as it will be. The draft's own files have the size 0."""
+        """List a folder as it will be. The staged output's own files have the size 0."""
         start = posixpath.join(folder, "")
         with self._lock:
             sizes = {
@@ -160,7 +159,7 @@ class FolderDraft:
                 self._emptied.append(path)
 
     def _path(self, ending: str) -> str:
-        return f"{STATE_FOLDER}/{self._draft}{ending}"
+        return f"{STATE_FOLDER}/{self._staged_output}{ending}"
 
     def _listing(self, folder: str) -> dict[str, int]:
         if folder not in self._listings:
@@ -175,11 +174,14 @@ class FolderDraft:
         return self._changes.get(path, path if self._is_stored(path) else None)
 
     def _check_store(self, sources: Iterable[str]) -> None:
-        """Raise DraftLostError if the draft no longer fits the store.
+        """Raise StagedOutputLostError if the staged output no longer fits the store.
 
-        Another run may have discarded the draft, and a worker may have committed to a partition.
+        Another run may have discarded the staged output, and a worker may have committed to a partition.
         """
-        own = {f"{STATE_FOLDER}/{name}" for name in self._store.sizes(STATE_FOLDER, self._draft)}
+        own = {
+            f"{STATE_FOLDER}/{name}"
+            for name in self._store.sizes(STATE_FOLDER, self._staged_output)
+        }
         needed = {
             path for path in (self._path(".open"), *sources) if path.startswith(self._path(""))
         }
@@ -190,44 +192,46 @@ class FolderDraft:
         if self._is_over or is_moved or not needed <= own:
             raise self._lost()
 
-    def _lost(self) -> DraftLostError:
-        return DraftLostError(f"another run or a worker has written {self.name} during this run")
+    def _lost(self) -> StagedOutputLostError:
+        return StagedOutputLostError(
+            f"another run or a worker has written {self.name} during this run"
+        )
 
 
 def finish_publishing(store: ObjectStore) -> None:
     """Carry out the plans that killed runs have left."""
-    for draft in _decided(store):
-        _finish(store, draft)
+    for staged_output in _decided(store):
+        _finish(store, staged_output)
 
 
 def as_published(store: ObjectStore) -> Files:
     """The folder as it will be after `finish_publishing`, for a caller that must change nothing."""
-    if not (drafts := _decided(store)):
+    if not (staged_outputs := _decided(store)):
         return store
-    files = FolderDraft(store)
-    for draft in drafts:
-        _plan_of(store, draft).carry_out(files)
+    files = StagedFolder(store)
+    for staged_output in staged_outputs:
+        _plan_of(store, staged_output).carry_out(files)
     return files
 
 
 def _decided(store: ObjectStore) -> list[str]:
-    names = store.sizes(STATE_FOLDER, _DRAFT)
+    names = store.sizes(STATE_FOLDER, _PREFIX)
     return [name.removesuffix(_PLAN) for name in names if name.endswith(_PLAN)]
 
 
-def _plan_of(store: ObjectStore, draft: str) -> _Plan:
-    content = store.read_durable(f"{STATE_FOLDER}/{draft}{_PLAN}")
+def _plan_of(store: ObjectStore, staged_output: str) -> _Plan:
+    content = store.read_durable(f"{STATE_FOLDER}/{staged_output}{_PLAN}")
     return msgspec.json.decode(content or b"{}", type=_Plan)
 
 
-def _discard(store: ObjectStore, draft: str) -> None:
-    """Delete a draft's files. A draft that has a plan already is published instead."""
-    store.create(f"{STATE_FOLDER}/{draft}{_PLAN}", b"{}")
-    _finish(store, draft)
+def _discard(store: ObjectStore, staged_output: str) -> None:
+    """Delete a staged output's files. A staged output that has a plan already is published instead."""
+    store.create(f"{STATE_FOLDER}/{staged_output}{_PLAN}", b"{}")
+    _finish(store, staged_output)
 
 
-def _finish(store: ObjectStore, draft: str) -> None:
-    _plan_of(store, draft).carry_out(store)
-    for name in store.sizes(STATE_FOLDER, draft).keys() - {draft + _PLAN}:
+def _finish(store: ObjectStore, staged_output: str) -> None:
+    _plan_of(store, staged_output).carry_out(store)
+    for name in store.sizes(STATE_FOLDER, staged_output).keys() - {staged_output + _PLAN}:
         store.delete(f"{STATE_FOLDER}/{name}")
-    store.delete(f"{STATE_FOLDER}/{draft}{_PLAN}", durably=True)
+    store.delete(f"{STATE_FOLDER}/{staged_output}{_PLAN}", durably=True)

@@ -4,14 +4,14 @@ The views' task commits in bounded steps, so a commit may come in the middle of 
 operator goes on as usual, but what it flushes goes to a second store. Queries, changelog and outputs do not
 see that. Suppose that a new rate meets three orders of 10, and each commit gets to only one of them:
 
-    commit    the operator's total    held    the table, as readers see it
+    commit    the operator's total    staged  the table, as readers see it
     1         31                      31      30
     2         32                      32      30
     3         33                      33      30       the steps before it have *settled*
     4         33                              33
 
 While a change fits in memory, the task makes only the first and the last of these commits (`DueHold`).
-The last one then publishes what the operator flushes, together with the few rows that are held.
+The last one then publishes what the operator flushes, together with the few rows that are staged.
 
 The second store has these rows:
 
@@ -45,22 +45,22 @@ _ROWS: Final = b"r"
 _PUBLISHED_BYTES_MAX: Final = 16 << 20
 _key_of: Final = itemgetter(0)
 
-HELD_ROWS_LAYOUT: Final = StoreLayout(RowKind("held row", PARTITION, Expiry.WHEN_DUE))
+STAGED_ROWS_LAYOUT: Final = StoreLayout(RowKind("staged row", PARTITION, Expiry.WHEN_DUE))
 
 
 class Hold(IntEnum):
-    """The status of a view's table: what it shows, given the rows that are held for it."""
+    """The status of a view's table: what it shows, given the rows that are staged for it."""
 
     NONE = 0
     """The table shows the latest answer."""
     EARLIER_ANSWER = 1
     MIXED_ANSWERS = 2
-    """Some held rows have been published. Each row is true, but a scan would mix two answers."""
+    """Some staged rows have been published. Each row is true, but a scan would mix two answers."""
     NO_ANSWER = 3
-    """The rows of its backfill are held."""
+    """The rows of its backfill are staged."""
 
 
-class HeldRows(Operator):
+class StagedRows(Operator):
     """The rows that one view's table has yet to publish.
 
     While it has any, it or an earlier step is `due` after each commit, so the task goes on with them.
@@ -98,7 +98,7 @@ class HeldRows(Operator):
         """Until the commit that ends a large change is written: its last row, even if that is unchanged."""
         self._flushed = Flushed()
         self._next_key = _ROWS
-        """No held row lies before it. Deleted rows would slow each further scan down."""
+        """No staged row lies before it. Deleted rows would slow each further scan down."""
 
     def exchange(self, flushed: Flushed, *, is_settled: bool) -> None:
         """Replace what the table has flushed by what it may publish."""
@@ -156,19 +156,19 @@ class HeldRows(Operator):
         self._next_key = _ROWS
 
     def _next_rows(self, limit: int) -> tuple[dict[bytes, bytes], bool]:
-        """Return the held rows for one commit, by their keys in the table, and whether there are more."""
+        """Return the staged rows for one commit, by their keys in the table, and whether there are more."""
         rows = self._store.scan(self._next_key, prefix_end(_ROWS))
         page: dict[bytes, bytes] = {}
         size_bytes = 0
-        for row_key, held in islice(rows, limit):
-            page[row_key[len(_ROWS) :]] = held
-            size_bytes += len(held)
+        for row_key, staged in islice(rows, limit):
+            page[row_key[len(_ROWS) :]] = staged
+            size_bytes += len(staged)
             if size_bytes >= _PUBLISHED_BYTES_MAX:
                 break
         return page, next(rows, None) is not None
 
     def _maybe_publish_all(self, flushed: Flushed) -> bool:
-        """Add all held rows to what the table has flushed, unless they are too many for one commit."""
+        """Add all staged rows to what the table has flushed, unless they are too many for one commit."""
         if not self.may_publish_all or self.hold != Hold.EARLIER_ANSWER:
             return False
         page, has_more = self._next_rows(self.step_rows + len(flushed.changes))
@@ -181,9 +181,9 @@ class HeldRows(Operator):
 
     def _publish(self, flushed: Flushed, page: dict[bytes, bytes], has_more: bool) -> None:
         published = self._table_store.get_many(list(page))
-        for (key, held), before in zip(page.items(), published, strict=True):
-            time_ms, value = unpack_value(held)
-            stored = _table_value(held)
+        for (key, staged), before in zip(page.items(), published, strict=True):
+            time_ms, value = unpack_value(staged)
+            stored = _table_value(staged)
             flushed.changes.append((key, stored))
             flushed.changelog.append((key, stored and value[1:], time_ms))
             if update := self._update(key, before, stored, time_ms):
@@ -214,35 +214,35 @@ class HeldRows(Operator):
         self._flushed.changelog.append((row_key, value, time_ms))
 
 
-class WithHeldRows:
-    """The store of a view's table as its operator sees it: the held rows replace the published ones."""
+class WithStagedRows:
+    """The store of a view's table as its operator sees it: the staged rows replace the published ones."""
 
     def __init__(
-        self, table_store: Store, held_store: Store, is_holding: Callable[[], bool]
+        self, table_store: Store, staged_store: Store, is_holding: Callable[[], bool]
     ) -> None:
         self._table_store = table_store
-        self._held_store = held_store
+        self._staged_store = staged_store
         self._is_holding = is_holding
 
     def get(self, key: bytes) -> bytes | None:
-        held = self._held_store.get(_ROWS + key) if self._is_holding() else None
-        return self._table_store.get(key) if held is None else _table_value(held)
+        staged = self._staged_store.get(_ROWS + key) if self._is_holding() else None
+        return self._table_store.get(key) if staged is None else _table_value(staged)
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         published = self._table_store.get_many(keys)
         if not self._is_holding():
             return published
-        held_rows = self._held_store.get_many([_ROWS + key for key in keys])
-        both = zip(published, held_rows, strict=True)
-        return [stored if held is None else _table_value(held) for stored, held in both]
+        staged_rows = self._staged_store.get_many([_ROWS + key for key in keys])
+        both = zip(published, staged_rows, strict=True)
+        return [stored if staged is None else _table_value(staged) for stored, staged in both]
 
     def scan(self, begin: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        held_end = prefix_end(_ROWS) if end is None else _ROWS + end
-        held_rows = (
-            (row_key[len(_ROWS) :], _table_value(held))
-            for row_key, held in self._held_store.scan(_ROWS + begin, held_end)
+        staged_end = prefix_end(_ROWS) if end is None else _ROWS + end
+        staged_rows = (
+            (row_key[len(_ROWS) :], _table_value(staged))
+            for row_key, staged in self._staged_store.scan(_ROWS + begin, staged_end)
         )
-        both = merge(held_rows, self._table_store.scan(begin, end), key=_key_of)
+        both = merge(staged_rows, self._table_store.scan(begin, end), key=_key_of)
         for key, rows in groupby(both, _key_of):
             if (stored := next(rows)[1]) is not None:
                 yield key, stored
@@ -252,9 +252,9 @@ class WithHeldRows:
 
 
 def _move_to_page(flushed: Flushed, page: dict[bytes, bytes]) -> None:
-    """Let flushed rows replace the held rows of their keys.
+    """Let flushed rows replace the staged rows of their keys.
 
-    The operator's updates for these keys start from the held row, which no later step has seen.
+    The operator's updates for these keys start from the staged row, which no later step has seen.
     """
     times_ms = {key: time_ms for key, _, time_ms in flushed.changelog if key in page}
     for key, stored in flushed.changes:
@@ -268,7 +268,7 @@ def _move_to_page(flushed: Flushed, page: dict[bytes, bytes]) -> None:
     flushed.updates = [update for update in flushed.updates if _key_of(update) not in page]
 
 
-def _table_value(held: bytes) -> bytes | None:
-    """From a held row, the value that the table's store gets; None deletes."""
-    time_ms, value = unpack_value(held)
+def _table_value(staged: bytes) -> bytes | None:
+    """From a staged row, the value that the table's store gets; None deletes."""
+    time_ms, value = unpack_value(staged)
     return pack_value(time_ms, value[1:]) if value[:1] == b"+" else None

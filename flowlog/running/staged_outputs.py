@@ -1,4 +1,4 @@
-"""Stages sink output in drafts, unseen until published, for `flowlog run` and `flowlog dev`.
+"""Stages the sinks' output, unseen until published, for `flowlog run` and `flowlog dev`.
 
 Publishing replaces the earlier rows, so a failure leaves the last results.
 """
@@ -11,7 +11,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from flowlog.streams.connectors.clearing import AskingDraft, ClearableSink, Draft, Losses
+from flowlog.streams.connectors.clearing import (
+    AskingStagedOutput,
+    ClearableSink,
+    Losses,
+    StagedOutput,
+)
 from flowlog.streams.connectors.protocols import Sink, SinkInfo, SinkRun, SinkWriter
 from flowlog.streams.control.commands.recompute.recompute_plan import added_rows
 from flowlog.streams.control.resources.connector_runs import outside_errors, outside_run
@@ -22,19 +27,19 @@ from .whole_input import whole_input_run
 
 
 @dataclass(frozen=True, slots=True)
-class _DraftSink:
-    """A sink that writes to a draft, under a given id."""
+class _StagingSink:
+    """A sink that writes to a staged output, under a given id."""
 
     info: SinkInfo
-    draft: Draft
+    staged_output: StagedOutput
     id: str
 
     def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
-        return self.draft.open(replace(run, id=self.id))
+        return self.staged_output.open(replace(run, id=self.id))
 
 
-class Drafts:
-    """The drafts in which one worker's sinks stage their output until it is published.
+class StagedOutputs:
+    """What one worker's sinks have staged, until it is published.
 
     `close` discards what is not published.
     """
@@ -54,36 +59,36 @@ class Drafts:
         self._confirm = confirm
         self._agreed = set[str]()
         self._stack = ExitStack()
-        self._begun: list[tuple[DeclaredSink, Draft]] = []
+        self._begun: list[tuple[DeclaredSink, StagedOutput]] = []
 
     def begin(self, replaced_ids: Mapping[str, Collection[str]]) -> dict[str, Sink]:
-        """Return what the sinks are to write to. `replaced_ids`: by sink; see `ClearableSink.draft`."""
-        draft_sinks = dict[str, Sink]()
+        """Return what the sinks are to write to. `replaced_ids`: by sink; see `ClearableSink.stage_output`."""
+        staging_sinks = dict[str, Sink]()
         shared = dict[Any, Any]()
         for declared in self._sinks:
             if isinstance(declared.sink, ClearableSink):
                 run = replace(outside_run(self._admin, declared)[1], counts_rows=True)
                 run = replace(run, id=whole_input_run(declared).id) if self._is_whole else run
                 with outside_errors(declared):
-                    begin = declared.sink.draft(run, replaced_ids.get(declared.name), shared)
-                    draft = self._stack.enter_context(begin)
-                if isinstance(draft, AskingDraft):
-                    draft.ask_with(partial(self._ask_about, declared))
-                self._begun.append((declared, draft))
-                draft_sinks[declared.name] = _DraftSink(declared.info, draft, run.id)
-        return draft_sinks
+                    begin = declared.sink.stage_output(run, replaced_ids.get(declared.name), shared)
+                    staged_output = self._stack.enter_context(begin)
+                if isinstance(staged_output, AskingStagedOutput):
+                    staged_output.ask_with(partial(self._ask_about, declared))
+                self._begun.append((declared, staged_output))
+                staging_sinks[declared.name] = _StagingSink(declared.info, staged_output, run.id)
+        return staging_sinks
 
     def publish(self) -> None:
-        """Publish all drafts. If the user does not agree to what one destroys, none is published."""
+        """Publish all staged outputs. If the user does not agree to what one destroys, none is published."""
         risks = []
-        for sink, draft in self._begun:
-            if isinstance(draft, AskingDraft):
+        for sink, staged_output in self._begun:
+            if isinstance(staged_output, AskingStagedOutput):
                 with outside_errors(sink):
-                    risks += _risks_of(sink, draft.finish())
+                    risks += _risks_of(sink, staged_output.finish())
         self._ask(risks)
-        for sink, draft in self._begun:
+        for sink, staged_output in self._begun:
             with outside_errors(sink):
-                draft.publish()
+                staged_output.publish()
 
     def close(self) -> None:
         self._stack.close()

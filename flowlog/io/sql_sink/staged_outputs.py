@@ -1,8 +1,6 @@
 """SQL sink: holds a run's writes to one database in one transaction, with a savepoint for each batch.
 
-A *draft* takes a sink's writes under `flowlog run` or `flowlog dev`, and hides them until it is published.
-
-A database's drafts share the transaction, because each would otherwise wait for locks that
+A database's staged outputs share the transaction, because each would otherwise wait for locks that
 another keeps until the run's end.
 """
 
@@ -17,7 +15,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from flowlog.io.databases.urls import DatabaseUrl
-from flowlog.streams.connectors.clearing import DraftLostError, Losses
+from flowlog.streams.connectors.clearing import Losses, StagedOutputLostError
 from flowlog.streams.connectors.protocols import BadRowError, ConnectorError, SinkRun
 
 from .connecting import connected, translated
@@ -29,30 +27,30 @@ _SAVEPOINT: Final = "SAVEPOINT flowlog_step"
 
 
 @contextmanager
-def open_draft(
+def open_staged_output(
     url: DatabaseUrl,
     target: Target,
     dialect: Dialect,
     run: SinkRun,
     replaced_ids: Collection[str] | None,
     shared: dict[Any, Any],
-) -> Iterator[SqlDraft]:
-    """Add a sink to the draft of its database; see `ClearableSink.draft`."""
+) -> Iterator[StagedSqlOutput]:
+    """Add a sink to the staged output of its database; see `ClearableSink.stage_output`."""
     key = "sql", dialect.identity(url)
     transaction = shared.setdefault(key, _Transaction(url, dialect))
     replacement = transaction.add_sink(target, dialect, run, replaced_ids)
     try:
-        yield SqlDraft(url, target, dialect, transaction, replacement)
+        yield StagedSqlOutput(url, target, dialect, transaction, replacement)
     finally:
         shared.pop(key, None)
         transaction.close()
 
 
 @dataclass(frozen=True, slots=True)
-class SqlDraft:
-    """One sink's `Draft` and `AskingDraft`: its writes, hidden in an open transaction until they are published.
+class StagedSqlOutput:
+    """One sink's `AskingStagedOutput`: its writes, hidden in an open transaction until it is published.
 
-    Publishing it also publishes the other drafts of its database.
+    Publishing it also publishes the other staged outputs of its database.
     """
 
     url: DatabaseUrl
@@ -82,7 +80,7 @@ class SqlDraft:
 
 
 class _Transaction:
-    """The transaction of one database's drafts, for several threads. It begins with the first writer."""
+    """The transaction of one database's staged outputs, for several threads. It begins with the first writer."""
 
     def __init__(self, url: DatabaseUrl, dialect: Dialect) -> None:
         self._sinks: list[tuple[Target, Dialect, SinkRun]] = []
@@ -120,14 +118,14 @@ class _Transaction:
                 for target, dialect, run in self._sinks:
                     self._prepare_tables(target, dialect, run)
                 for _, dialect, _ in self._sinks:
-                    dialect.draft_targets = [table.target for table in self._tables.values()]
+                    dialect.staged_targets = [table.target for table in self._tables.values()]
                 # PostgreSQL alters no table for which a deferred check is waiting.
                 self._first_steps = [replacement.alter for replacement in self._replacements]
                 self._first_steps += [replacement.begin for replacement in self._replacements]
                 with ExitStack() as stack:
                     connection = stack.enter_context(connected(self._url, self._dialect))
                     connection.begin()
-                    self._dialect.begin_draft(connection)
+                    self._dialect.begin_staging(connection)
                     self._stack = stack.pop_all()
                     self._connection = connection
             while self._first_steps:
@@ -137,7 +135,7 @@ class _Transaction:
             return self._connection
 
     def _prepare_tables(self, target: Target, dialect: Dialect, run: SinkRun) -> None:
-        """Make the changes that other apps would wait for, and those that would commit the draft."""
+        """Make the changes that other apps would wait for, and those that would commit the staged output."""
         if not dialect.has_row_locks:
             return
         with connected(self._url, dialect) as connection:
@@ -152,14 +150,14 @@ class _Transaction:
 
     @contextmanager
     def step(self) -> Iterator[None]:
-        """A savepoint, which a draft's writer uses in place of a transaction."""
+        """A savepoint, which a staged output's writer uses in place of a transaction."""
         with self._lock:
             self._check_open()
             assert self._connection is not None
             self._run_or_lose(_SAVEPOINT)
             try:
                 yield
-                self._dialect.end_draft_step(self._connection)
+                self._dialect.end_staging_step(self._connection)
             except BaseException as error:
                 self._end_step(is_rolled_back=True)
                 self._run_or_lose(f"ROLLBACK TO {_SAVEPOINT}", f"RELEASE {_SAVEPOINT}", cause=error)
@@ -181,7 +179,7 @@ class _Transaction:
                 connection = self.begin()
                 self._end_replacements(connection)
                 with translated(self._url, self._dialect), self.step():
-                    self._dialect.check_draft(connection)
+                    self._dialect.check_staged_output(connection)
             self._is_finished = True
 
     def commit(self) -> None:
@@ -194,19 +192,19 @@ class _Transaction:
                     if losses := replacement.losses():
                         replacement.confirm(losses)
                 with self._losing_connection(), translated(self._url, self._dialect):
-                    self._dialect.commit_draft(self.begin())
+                    self._dialect.commit_staged_output(self.begin())
                 self._is_committed = True
             finally:
                 self.close()
 
     @contextmanager
     def _losing_connection(self) -> Iterator[None]:
-        """A block in which a broken connection loses the draft, because no sink would try again."""
+        """A block in which a broken connection loses the staged output, because no sink would try again."""
         try:
             yield
         except ConnectionError as error:
             self._end = str(error)
-            raise DraftLostError(self._end) from None
+            raise StagedOutputLostError(self._end) from None
 
     def _children_first(self, connection: sa.Connection) -> list[Replacement]:
         """The replacements, each after those whose tables refer to its rows, as far as that goes."""
@@ -249,10 +247,10 @@ class _Transaction:
 
     def _check_open(self) -> None:
         if self._end:
-            raise DraftLostError(self._end)
+            raise StagedOutputLostError(self._end)
 
     def _run_or_lose(self, *statements: str, cause: BaseException | None = None) -> None:
-        """Run statements on the savepoint, and raise DraftLostError if they fail.
+        """Run statements on the savepoint, and raise StagedOutputLostError if they fail.
 
         A savepoint ends with its transaction, so they notice whenever that has ended.
         """
@@ -267,4 +265,4 @@ class _Transaction:
             self.close()
             if not (isinstance(error, Exception) and isinstance(reason, Exception)):
                 raise reason from None
-            raise DraftLostError(self._end) from None
+            raise StagedOutputLostError(self._end) from None
