@@ -89,7 +89,7 @@ READ_PAUSE_S = 0.03
 KILL_POINTS = (
     "flowlog.streams.runtime.tasks.task:Task.written",
     "flowlog.streams.runtime.connectors.sourcing:_SourceWriter._send",
-    "flowlog.streams.runtime.jobs.backlog:_OwnShare.release",
+    "flowlog.streams.runtime.jobs.backlog:_OwnHold.release",
     "flowlog.streams.runtime.connectors.sinking:_SinkFeeder._commit",
     "flowlog.streams.control.commands.recompute.code_record:RecordFile.write",
     "flowlog.streams.control.logs.reset_lock:ResetLock.keep",

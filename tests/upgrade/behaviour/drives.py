@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from flowlog.testing.workers import WorkerSimulation
-from tests.upgrade.behaviour.lanes import waiting_calls
+from tests.upgrade.behaviour.ordered_calls import waiting_calls
 
 QUIET_S = 0.5
 """The apps wait for no silence and no clock, so they are done once they write nothing for this long."""

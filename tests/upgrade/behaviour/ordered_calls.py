@@ -13,11 +13,12 @@ from flowlog.testing import workers
 CALLS_S = 0.02, 0.4, 0.4
 
 
-def lane_of(call):
-    return call if call.lane is None else (call.caller.step, call.lane)
+def ordering_key_of(call):
+    key = call.lane if hasattr(call, "lane") else call.ordering_key  # Releases call it `lane`.
+    return call if key is None else (call.caller.step, key)
 
 
-class CallsInLanes(worker.SteppedCalls):
+class OrderedCalls(worker.SteppedCalls):
     def __init__(self, machine):
         super().__init__(machine)
         self._waiting_calls, self._started_calls = [], []
@@ -29,10 +30,10 @@ class CallsInLanes(worker.SteppedCalls):
     def check(self):
         super().check()
         self._started_calls = [call for call in self._started_calls if not call.is_done]
-        busy_lanes, free, waiting = set(map(lane_of, self._started_calls)), [], []
+        busy_keys, free, waiting = set(map(ordering_key_of, self._started_calls)), [], []
         for call in self._waiting_calls:
-            (waiting if lane_of(call) in busy_lanes else free).append(call)
-            busy_lanes.add(lane_of(call))
+            (waiting if ordering_key_of(call) in busy_keys else free).append(call)
+            busy_keys.add(ordering_key_of(call))
         self._waiting_calls = waiting
         if free:
             self._started_calls += free
@@ -42,7 +43,7 @@ class CallsInLanes(worker.SteppedCalls):
 @contextmanager
 def waiting_calls():
     with (
-        patch.object(worker, "SteppedCalls", CallsInLanes),
+        patch.object(worker, "SteppedCalls", OrderedCalls),
         patch.object(workers, "CALLS_S", CALLS_S),
     ):
         yield
