@@ -1,6 +1,6 @@
 """Version numbers of stored data, so that no release misreads what a later one has written.
 
-They cover commit metadata, app definitions, changelogs, watermark records (marks), control logs and
+They cover commit metadata, app definitions, changelogs, watermarks, control logs and
 local stores.
 
 Data without a number has format 2, except the commits that `first_format` recognizes. A release that
@@ -20,13 +20,14 @@ from flowlog.streams.errors import StateError
 FORMAT: Final = 2
 EXTENDED_FORMAT: Final = 3
 """Of commits and small logs, only where a release of format 2 would misread the app: it has migrations,
-walks over rows, erasures, a placement, or a version with kept stores or deferred records."""
+scans of rows, erasures, a placement, or a version with kept stores or deferred records."""
 DUE_FORMAT: Final = 4
 """Of commits, only while a step owes results: an earlier release would never emit them."""
 LAYOUT_FORMAT: Final = 5
 """Of commits, while the app's stores may have packs of a join, sessions by their start, or panes."""
-BLOCK_FORMAT: Final = 6
-"""Of commits, once repartition topics may have blocks, sorters may store packs, and long commits may be compressed."""
+PACKED_FORMAT: Final = 6
+"""Of commits, once repartition topics may have partial aggregates, sorters may store packs, and long
+commits may be compressed."""
 CALLS_FORMAT: Final = 7
 """Of commits, once they may pass records whose calls are open: an earlier release would never make those."""
 VIEWS_FORMAT: Final = 8

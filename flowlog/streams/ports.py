@@ -97,7 +97,7 @@ class GroupTerms:
         tables = topology.table_topics()
         topics = topology.source_topics()
         from_start = {*tables, *topology.matched_counts()}
-        of_views = [part.topics[0] for part in topology.sub_topologies if part.channels]
+        of_views = [part.topics[0] for part in topology.sub_topologies if part.exchanges]
         together = topology.topic_sets()
         echoes = topology.echo_topics()
         return cls(
@@ -215,7 +215,7 @@ class GroupInput(Protocol):
     def poll(self, timeout_s: float, *, limit: int = BATCH_RECORDS) -> Polled:
         """Return up to about `limit` messages, waiting only for the first."""
 
-    def gather(self, wait_s: float, *, limit: int) -> Polled:
+    def linger(self, wait_s: float, *, limit: int) -> Polled:
         """Like `poll`, but return what there is after the whole wait. That costs one fetch."""
 
     def keep_alive(self) -> None:

@@ -2,9 +2,6 @@
 
 It sizes the batches (`Pace`), lets the `Watchdog` look between two calls, decides when results may open
 a transaction before the commit, and goes on with the tasks whose async calls have ended.
-
-A *mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
-A *joint mark* is one mark that stands for several writers.
 """
 
 from __future__ import annotations
@@ -14,7 +11,7 @@ from contextlib import contextmanager
 from math import inf
 from typing import Final
 
-from flowlog.streams.progress.joint_marks import JointMarks
+from flowlog.streams.progress.joint_watermarks import JointWatermarks
 from flowlog.streams.queries.in_step import THIS_THREAD
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.steps.lifecycle import RUNNING
@@ -22,7 +19,7 @@ from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import TaskId
 
-from .links import Links
+from .session_context import SessionContext
 from .watchdog import Watchdog
 
 EARLY_ROWS: Final = 1_000  # so many results are worth sending before the commit
@@ -41,17 +38,17 @@ class StepRunner:
     Used by the task thread only.
     """
 
-    def __init__(self, links: Links, watchdog: Watchdog, pool: CallPool) -> None:
+    def __init__(self, context: SessionContext, watchdog: Watchdog, pool: CallPool) -> None:
         self.pace = Pace()
         self.watchdog = watchdog
         self.busy_s = 0.0
         """The time that all batches have taken."""
         self._pool = pool
-        self._clock = links.clock
-        self._input = links.input
-        self._output = links.output
-        self._partition_counts = links.topics.counts
-        self._outlet = links.guard.wrap_sender(links.output, links.topics)
+        self._clock = context.clock
+        self._input = context.input
+        self._output = context.output
+        self._partition_counts = context.topics.counts
+        self._outlet = context.guard.wrap_sender(context.output, context.topics)
         self._calm_s = CALM_S
         self._sends_early_s = -inf
         self._waits: dict[TaskId, tuple[int, float]] = {}
@@ -171,7 +168,7 @@ class StepRunner:
         A task that has async calls or defers its commit may be left out of the next one, so it must
         have no rows in it.
         """
-        if task.shares.defers_commit:
+        if task.holds.defers_commit:
             return
         if not self._output.transactional_id or (
             not task.calls.stages
@@ -179,16 +176,16 @@ class StepRunner:
             and self._clock.monotonic_s() >= self._sends_early_s
         ):
             if self._output.transactional_id and not task.sub_topology.stages:
-                task.progress.maybe_mark_early(task.record_count)
+                task.progress.maybe_write_watermarks_early(task.record_count)
             self.send(task)
 
     def send(self, task: Task) -> None:
         """Send all of a task's results."""
         task.outputs.drain(self._outlet)
 
-    def send_marks(self, marks: JointMarks) -> None:
-        """Send joint marks. Call it after the results of all their writers are sent."""
-        for topic, row in marks.rows():
+    def send_watermarks(self, watermarks: JointWatermarks) -> None:
+        """Send joint watermarks. Call it after the results of all their writers are sent."""
+        for topic, row in watermarks.rows():
             for partition in range(self._partition_counts[topic]):
                 for error, _ in self._output.send(topic, [row], partition):
                     raise error

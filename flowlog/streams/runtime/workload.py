@@ -12,7 +12,7 @@ from flowlog.streams.runtime.jobs.scheduler import Scheduler
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 
 from .committer import Committer
-from .links import Links
+from .session_context import SessionContext
 from .step_runner import StepRunner
 
 
@@ -24,13 +24,13 @@ class Workload:
 
     def __init__(
         self,
-        links: Links,
+        context: SessionContext,
         tasks: TaskSet,
         steps: StepRunner,
         committer: Committer,
         scheduler: Scheduler,
     ) -> None:
-        self._links = links
+        self._context = context
         self._set = tasks
         self._steps = steps
         self._committer = committer
@@ -73,7 +73,7 @@ class Workload:
         """Whether a task has work to commit, or timers and expired rows to see to."""
         for task in self._tasks:
             is_due = task.wall_timers.may_be_due or task.pipeline.is_expiring
-            if task.is_dirty or (is_due and not task.shares.holds_input):
+            if task.is_dirty or (is_due and not task.holds.holds_input):
                 return True
         return False
 
@@ -99,7 +99,7 @@ class Workload:
     def has_new_job(self) -> bool:
         """Whether a task holds its input, or has failed rows, for a job that has yet to begin."""
         return not self.has_unfinished_job and any(
-            task.shares.holds_input or task.committed_position.unreported for task in self._tasks
+            task.holds.holds_input or task.committed_position.unreported for task in self._tasks
         )
 
     # Async calls
@@ -147,4 +147,4 @@ class Workload:
 
     def may_stay_open(self, duration_s: float) -> bool:
         """Whether the transaction will not time out within this time."""
-        return not self._links.output.is_expiring(duration_s)
+        return not self._context.output.is_expiring(duration_s)

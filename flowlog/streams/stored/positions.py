@@ -2,13 +2,13 @@
 
 It holds stream time, the task's tables, the id of the app's definition, and the committing worker. The
 worker's identity is used to route queries, place standbys, and end its open transaction if it dies. The
-format is JSON, because tools display it. From `BLOCK_FORMAT` on, JSON that is too long for Kafka's default
+format is JSON, because tools display it. From `PACKED_FORMAT` on, JSON that is too long for Kafka's default
 limit is compressed, as `{"flowlog":6,"zip":"..."}`. From `VIEWS_FORMAT` on, the names of its stores and
-channels are abbreviated first, because one task has the stores of all gathered views.
+exchanges are abbreviated first, because one task has the stores of all gathered views.
 
-A *walk* is a scan of a table's stored rows, to migrate them or to fill a new table. A *routed topic*
+A *routed topic*
 carries an input's records to the tasks that have their keys after `flowlog app repartition`, and the
-*placement* says how the state is partitioned then. A *joint mark* is one record that reports the event
+*placement* says how the state is partitioned then. A *joint watermark* is one record that reports the event
 time of several tasks.
 """
 
@@ -28,11 +28,11 @@ from msgspec import structs
 
 from flowlog.streams import formats
 from flowlog.streams.formats import (
-    BLOCK_FORMAT,
     DUE_FORMAT,
     EXTENDED_FORMAT,
     FORMAT,
     LAYOUT_FORMAT,
+    PACKED_FORMAT,
     UNNUMBERED,
     VIEWS_FORMAT,
     check_format,
@@ -80,7 +80,7 @@ class Backfill(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RowCursor(msgspec.Struct, frozen=True, array_like=True):
-    """The position that a walk over a store has reached. A whole key may be too long for a commit.
+    """The position that a scan of a store has reached. A whole key may be too long for a commit.
 
     head: the first bytes of the last key that was read.
     count: how many keys with these first bytes were read.
@@ -90,7 +90,7 @@ class RowCursor(msgspec.Struct, frozen=True, array_like=True):
     count: int = 0
 
 
-class RowWalk(msgspec.Struct, frozen=True, array_like=True):
+class TableScan(msgspec.Struct, frozen=True, array_like=True):
     """A task's unfinished scan of a table's rows, for a migration or a backfill; see `jobs.migration`.
 
     migration: the id of the first migration that the rows need; or else
@@ -197,7 +197,7 @@ class TransactionWaits(msgspec.Struct, frozen=True, omit_defaults=True):
     """What the gathered views lack of their databases' transactions; see `jobs.transactions`.
 
     topics: those of the sources that they wait for.
-    offset: that of the first part of a parcel whose rows wait; None if none do.
+    offset: that of the first part of a commit batch whose rows wait; None if none do.
     incomplete: the views that hold their rows until a transaction or a snapshot is complete.
     views, frontiers: only during a rebuild; the views that wait for transactions, and their frontiers by topic.
     """
@@ -238,7 +238,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     writers: the times of the tasks that write its repartition topics; see `stream_time`.
     done: repartition records processed beyond the committed offset; see `merged_input`.
     sent: the highest timestamps that it has sent to repartition topics.
-    channels: those that it writes to the gather topic; see `passes/gathering.py`.
+    exchanges: those that it writes to the gather topic; see `passes/gathering.py`.
     first_times: of streams that have had only one record, far in the future; see `Horizon`.
     retimed, unused: by step, and the steps without a record so far; see `StepTimes`.
     stores: the names of its tables.
@@ -269,12 +269,12 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     clock_ms: where the clock of its views stands still; 0 while it runs. See `jobs.clock`.
     is_idle: its input is silent, so downstream tasks do not wait for it.
     silent: those of its inputs that are silent, unless it is idle.
-    reads_joint_marks: the task has repartition topics, and its worker understands a joint mark.
+    reads_joint_watermarks: the task has repartition topics, and its worker understands a joint watermark.
     passes_origins: the task has an aggregate, and its worker writes `command_records.ORIGIN`.
     has_event_ids, awaits_outboxes: only in the task of an aggregate; see `jobs.outboxes`.
     event_readers: the same, if it writes outboxes; see `analysis/event_readers.py`.
     acts_on_new_events: the task's input may be events whose calls or commands a reset would leave out.
-    walks: those that are not complete.
+    scans: those that are not complete.
     due: the steps that owe results, and those that wait for them.
     calls: by step.
     settled: while records wait for calls, the offsets below which all results are written, by topic.
@@ -295,7 +295,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     writers: dict[str, str] = msgspec.field(default_factory=dict, name="w")
     done: dict[str, str] = msgspec.field(default_factory=dict, name="d")
     sent: dict[str, int] = msgspec.field(default_factory=dict, name="r")
-    channels: tuple[str, ...] = msgspec.field(default=(), name="ch")
+    exchanges: tuple[str, ...] = msgspec.field(default=(), name="ch")
     seen_ms: int = msgspec.field(default=-1, name="sn")
     is_settling: bool = msgspec.field(default=False, name="se")
     clocks: dict[str, int] = msgspec.field(default_factory=dict, name="ck")
@@ -330,14 +330,14 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     clock_ms: int = msgspec.field(default=0, name="cl")
     is_idle: bool = msgspec.field(default=False, name="z")
     silent: tuple[str, ...] = msgspec.field(default=(), name="sl")
-    reads_joint_marks: bool = msgspec.field(default=False, name="jm")
+    reads_joint_watermarks: bool = msgspec.field(default=False, name="jm")
     passes_origins: bool = msgspec.field(default=False, name="po")
     has_event_ids: bool = msgspec.field(default=False, name="ei")
     awaits_outboxes: bool = msgspec.field(default=False, name="ao")
     event_readers: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict, name="ev")
     acts_on_new_events: bool = msgspec.field(default=False, name="ce")
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
-    walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
+    scans: tuple[TableScan, ...] = msgspec.field(default=(), name="rw")
     due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")
     calls: dict[str, OpenCalls] = msgspec.field(default_factory=dict, name="ca")
     settled: dict[str, int] = msgspec.field(default_factory=dict, name="so")
@@ -393,12 +393,12 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def destinations(self) -> set[str]:
-        """The repartition topics and channels that the task writes."""
-        return {*self.sent, *self.channels}
+        """The repartition topics and exchanges that the task writes."""
+        return {*self.sent, *self.exchanges}
 
     def has_filled(self, target: str) -> bool:
-        """Whether the task has this table or writes this topic or channel, and owes it no backfill."""
-        if target in self.destinations and (self.walks or self.backfills):
+        """Whether the task has this table or writes this topic or exchange, and owes it no backfill."""
+        if target in self.destinations and (self.scans or self.backfills):
             return False  # The rows of a table may still go there.
         is_known = target in self.stores or target in self.destinations or target in self.sinks
         return is_known and not any(target in backfill.targets for backfill in self.backfills)
@@ -450,14 +450,14 @@ class _InlineDefinition(msgspec.Struct):
 def encode_position(position: TaskPosition) -> str:
     """The metadata of a commit. The format comes first, and is written although it is the default."""
     rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED)).decode()[1:]
-    is_extended = position.walks or position.migrations or position.erasure.number
+    is_extended = position.scans or position.migrations or position.erasure.number
     number = DUE_FORMAT if position.due else EXTENDED_FORMAT if is_extended else FORMAT
     if position.layouts is LayoutUse.STORED:
         number = LAYOUT_FORMAT
     if position.format >= LAYOUT_FORMAT:
         number = position.format
     plain = f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
-    if number < BLOCK_FORMAT or len(plain) < PLAIN_BYTES_MAX:  # A client may add a NUL.
+    if number < PACKED_FORMAT or len(plain) < PLAIN_BYTES_MAX:  # A client may add a NUL.
         return plain
     # In sorted order, the topics of one view follow each other, and share most of their names.
     in_order = structs.replace(position, sent=dict(sorted(position.sent.items())))
@@ -471,8 +471,8 @@ def _with_names(
     position: TaskPosition, convert: Callable[[Iterable[str]], Iterable[str]]
 ) -> TaskPosition:
     stores = tuple(convert(position.stores))
-    channels = tuple(convert(position.channels))
-    return structs.replace(position, stores=stores, channels=channels)
+    exchanges = tuple(convert(position.exchanges))
+    return structs.replace(position, stores=stores, exchanges=exchanges)
 
 
 def _abbreviated(names: Iterable[str]) -> Iterator[str]:

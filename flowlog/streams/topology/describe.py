@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from flowlog.streams.windows.kinds import WindowKind
 
 from .graph.connectors import DeclaredConnector
-from .graph.names import HELD_SUFFIX, INBOX
+from .graph.names import INBOX, STAGED_SUFFIX
 from .graph.nodes import Node, StoreNode
 from .graph.sends import sent_topics
 from .graph.topics import carrier_of
@@ -114,7 +114,7 @@ def _sub_topology(sub_topology: SubTopology) -> dict[str, Any]:
             dict.fromkeys([*sinks, *(topic for step in steps for topic in step["writes"])])
         ),
         "stores": [node.name for node in sub_topology.stores],
-        **({"note": "one task for all gathered views"} if sub_topology.channels else {}),
+        **({"note": "one task for all gathered views"} if sub_topology.exchanges else {}),
     }
 
 
@@ -180,8 +180,8 @@ def _store(topology: Topology, sub_topology: SubTopology, node: StoreNode) -> di
 def _note_of_store(name: str) -> dict[str, str]:
     if name == INBOX:
         return {"note": "the input that waits for the gathered views"}
-    if name.endswith(HELD_SUFFIX):
-        return {"note": f"the rows that {name.removesuffix(HELD_SUFFIX)} has yet to publish"}
+    if name.endswith(STAGED_SUFFIX):
+        return {"note": f"the rows that {name.removesuffix(STAGED_SUFFIX)} has yet to publish"}
     return {}
 
 

@@ -1,7 +1,6 @@
 """What an app compiles to: sub-topologies, each with the topics, steps, stores of its tasks.
 
-A *placement* says how the app's state is partitioned, and changes with `flowlog app repartition`. A
-*mark* is a record in a repartition topic that tells the readers how far its writer is in event time.
+A *placement* says how the app's state is partitioned, and changes with `flowlog app repartition`.
 """
 
 from __future__ import annotations
@@ -34,10 +33,10 @@ from .graph.nodes import (
     TableSourceNode,
 )
 from .graph.resources import DeclaredResource, Fakes, with_fakes
-from .graph.topics import Channel, Topic, TopicPattern, carrier_of
+from .graph.topics import Exchange, Topic, TopicPattern, carrier_of
 from .graph.walks import in_order, reaches
+from .operator_chain import OperatorChain
 from .placement import Placement
-from .segment import Segment
 
 DELETES_KEPT_MS: Final = 86_400_000
 """How long a changelog keeps a delete, at least."""
@@ -88,7 +87,7 @@ Matches = tuple[Match | None, ...]
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """A step that buffers rows, and the generated code (segment), if any, that takes its results.
+    """A step that buffers rows, and the operator chain, if any, that takes its results.
 
     delay_ms: how far behind stream time its rows may be at a commit, because tables or joins of
         the same task held them back; None where no such step is before it, or time does not count.
@@ -96,25 +95,25 @@ class Stage:
     """
 
     node: OperatorNode | MapNode
-    segment: Segment | None
+    chain: OperatorChain | None
     delay_ms: int | None = None
     is_one_by_one: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A topic that a sub-topology reads, and the segment that runs on its messages.
+    """A topic that a sub-topology reads, and the operator chain that runs on its messages.
 
-    is_repartition: written by this app only, trimmed after commits, with time marks in it.
+    is_repartition: written by this app only, trimmed after commits, with watermarks in it.
     is_one_by_one: finish each message before the next, which may read state that it changed.
     is_looked_up: its records update a table that other steps look values up in.
     moves_time: false for the rows of a table beside a stream.
     route: the repartition topic that it reads in place of its node's topic; see `input_routers`.
-    is_partial: its segment leaves out steps or checks each record; see `switched_off`.
+    is_partial: its chain leaves out steps or checks each record; see `switched_off`.
     """
 
     node: SourceNode | TableSourceNode
-    segment: Segment
+    chain: OperatorChain
     is_repartition: bool
     is_one_by_one: bool = False
     is_looked_up: bool = False
@@ -138,7 +137,7 @@ class Repartition:
     node: the step whose records go there.
     is_awaited: a downstream step depends on time, and must wait for results that are held back.
     holders: the writer's steps that may hold such results.
-    channel: the step's own channel, if the topic is the gather topic; see `passes/gathering.py`.
+    exchange: the step's own exchange, if the topic is the gather topic; see `passes/gathering.py`.
     """
 
     topic: Topic[Any, Any]
@@ -147,12 +146,12 @@ class Repartition:
     node: Node
     is_awaited: bool
     holders: frozenset[Node]
-    channel: Channel | None = None
+    exchange: Exchange | None = None
 
     @property
     def destination(self) -> Topic[Any, Any]:
-        """The topic or channel that takes the records of this step alone."""
-        return self.channel or self.topic
+        """The topic or exchange that takes the records of this step alone."""
+        return self.exchange or self.topic
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +161,7 @@ class SubTopology:
     stages: in an order in which each comes after those that it gets records from.
     writes: the repartition topics that its tasks write.
     pattern: it stands for this pattern, or is the copy for a matching topic; see `patterns`.
-    channels: in the views' task, a source for each channel that its gather topic carries.
+    exchanges: in the views' task, a source for each exchange that its gather topic carries.
     """
 
     number: int
@@ -170,28 +169,28 @@ class SubTopology:
     stages: tuple[Stage, ...]
     writes: tuple[Repartition, ...] = ()
     pattern: TopicPattern | None = None
-    channels: tuple[Source, ...] = ()
+    exchanges: tuple[Source, ...] = ()
 
     @property
     def entries(self) -> tuple[Source, ...]:
-        """The sources whose records its steps get: its channels, or else its topics."""
-        return self.channels or self.sources
+        """The sources whose records its steps get: its exchanges, or else its topics."""
+        return self.exchanges or self.sources
 
     @property
     def destinations(self) -> dict[Node, Topic[Any, Any]]:
-        """By the step that writes it, each of its repartition topics and channels."""
+        """By the step that writes it, each of its repartition topics and exchanges."""
         return {written.node: written.destination for written in self.writes}
 
     @property
-    def segments(self) -> list[Segment]:
+    def chains(self) -> list[OperatorChain]:
         """The generated code of its entries and its stages."""
-        of_stages = (stage.segment for stage in self.stages if stage.segment is not None)
-        return [*(source.segment for source in self.entries), *of_stages]
+        of_stages = (stage.chain for stage in self.stages if stage.chain is not None)
+        return [*(source.chain for source in self.entries), *of_stages]
 
     @property
     def written_topics(self) -> list[str]:
         """The topics that its generated code writes, including repartition topics."""
-        topics = (topic for segment in self.segments for topic in segment.sinks.values())
+        topics = (topic for chain in self.chains for topic in chain.sinks.values())
         return list(dict.fromkeys(carrier_of(topic).name for topic in topics))
 
     @property
@@ -222,18 +221,18 @@ class SubTopology:
         They may if they get no other rows, read no other table, and no other step reads theirs.
         """
         after = {step}
-        others = [source.segment for source in self.entries]
+        others = [source.chain for source in self.entries]
         for stage in self.stages:
-            if stage.segment is None:
+            if stage.chain is None:
                 continue
             if stage.node not in after:
-                others.append(stage.segment)
-            elif any(table.has_store for table in stage.segment.lookups.values()):
+                others.append(stage.chain)
+            elif any(table.has_store for table in stage.chain.lookups.values()):
                 return set()
             else:
-                after.update(node for node, _ in stage.segment.stages.values())
-        fed = {node for segment in others for node, _ in segment.stages.values()} - {step}
-        read = {table for segment in others for table in segment.lookups.values()}
+                after.update(node for node, _ in stage.chain.stages.values())
+        fed = {node for chain in others for node, _ in chain.stages.values()} - {step}
+        read = {table for chain in others for table in chain.lookups.values()}
         if not after.isdisjoint(fed | read):
             return set()
         return after
@@ -260,10 +259,10 @@ class InternalTopic:
 
 @dataclass(frozen=True, slots=True)
 class ViewPlan:
-    """How an SQL view with hops runs; see `analysis/view_plans.py`.
+    """How an SQL view with exchanges runs; see `analysis/view_plans.py`.
 
     flaw: why it may show rows that were never true; "" if it cannot.
-    hops: those of its steps.
+    exchange_steps: those of its steps that hand their records to another task.
     stores: the names of those of its steps that have a store.
     obstacle: why it cannot be gathered; "" if it can.
     remedy: the change of the code that removes the flaw; "" if none does.
@@ -271,7 +270,7 @@ class ViewPlan:
 
     is_gathered: bool
     flaw: str
-    hops: tuple[Node, ...]
+    exchange_steps: tuple[Node, ...]
     stores: tuple[str, ...]
     obstacle: str
     remedy: str
@@ -288,9 +287,9 @@ class ViewFlaw(NamedTuple):
 
 
 class SourceWay(NamedTuple):
-    """The channels that a transactional source's rows leave its tasks by, and the tables before those."""
+    """The exchanges that a transactional source's rows leave its tasks by, and the tables before those."""
 
-    channels: tuple[str, ...]
+    exchanges: tuple[str, ...]
     tables: tuple[Node, ...]
 
 
@@ -298,12 +297,12 @@ class SourceWay(NamedTuple):
 class TransactionPlan:
     """The gathered views that show their databases' transactions whole; see `jobs.transactions`.
 
-    channels: those of these views, each with its view.
+    exchanges: those of these views, each with its view.
     ways: by the topic of each of their sources.
     """
 
     views: Mapping[str, ViewSources] = field(default_factory=dict)
-    channels: Mapping[str, str] = field(default_factory=dict)
+    exchanges: Mapping[str, str] = field(default_factory=dict)
     ways: Mapping[str, SourceWay] = field(default_factory=dict)
 
     def topics_in_step(self) -> set[str]:
@@ -323,9 +322,11 @@ class _Index:
             node.name: (sub, node) for sub, node in reversed(self.stores) if node.is_table
         }
         self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
-        self.gathered_tables = {node.held_table.name for _, node in self.stores if node.held_table}
+        self.gathered_tables = {
+            node.staged_table.name for _, node in self.stores if node.staged_table
+        }
         for sub in sub_topologies:
-            for source in (*sub.sources, *sub.channels):
+            for source in (*sub.sources, *sub.exchanges):
                 self.readers.setdefault(source.topic.name, sub)
             for name in {written.topic.name for written in sub.writes}:
                 self.writers.setdefault(name, []).append(sub)
@@ -345,7 +346,7 @@ class Topology:
     placement: the default until `with_placement`.
     off: the steps that do not run, because the version is being built; see `build_scope`.
     roots: the steps that read the app's topics, in the order of their declaration.
-    view_plans: of the views that have hops. They are those of new views until `with_stored_views`.
+    view_plans: of the views that have exchanges. They are those of new views until `with_stored_views`.
     stored_views: what that function was given, if it had to change a plan.
     view_flaws: of all views that have one, whether it comes from their plans or from their input.
     outboxes: the topics through which async steps can get events, each with the name of its aggregate.
@@ -500,8 +501,8 @@ class Topology:
         return other + topic.removeprefix(self.app) if is_own else topic
 
     def channel_names(self) -> set[str]:
-        """The names by which dead letters and backfills know the channels of the gather topic."""
-        return {source.topic.name for sub in self.sub_topologies for source in sub.channels}
+        """The names by which dead letters and backfills know the exchanges of the gather topic."""
+        return {source.topic.name for sub in self.sub_topologies for source in sub.exchanges}
 
     def topic_sets(self) -> tuple[frozenset[str], ...]:
         """The topics of each sub-topology: partition p of all of them has to go to one worker."""
@@ -549,7 +550,7 @@ class Topology:
         return {*own, *(topic for writer in writers for topic in writer.topics)}
 
     def writer_tasks(self, topic: str, partition_counts: Mapping[str, int]) -> list[TaskId]:
-        """The tasks that write a repartition topic, in the order of their numbers in its marks.
+        """The tasks that write a repartition topic, in the order of their numbers in its watermarks.
 
         Those of patterns come last, at the places of their matches, with `NO_TASK` in the gaps.
         """
@@ -579,7 +580,7 @@ class Topology:
         return streams <= 1 and not self.needs_marks(sub_topology, partition_counts)
 
     def needs_marks(self, sub_topology: SubTopology, partition_counts: Mapping[str, int]) -> bool:
-        """Whether its stream time must follow marks, because records may arrive reordered, or filtered for an outbox."""
+        """Whether its stream time follows watermarks: records may arrive reordered, or filtered for an outbox."""
         for topic in (
             source.topic.name for source in sub_topology.sources if source.is_repartition
         ):
@@ -606,12 +607,12 @@ class Topology:
 
         They are also sorted for a step that `needs_order`, and upstream of another sorted topic,
         which keeps each writer's order. Never in a loop: tasks that read their own output would
-        wait for themselves. Nor the gather topic, whose parcels must stay whole. Nor an outbox, each
+        wait for themselves. Nor the gather topic, whose commit batches must stay whole. Nor an outbox, each
         partition of which has the records of one writer.
         """
         reader = self.sub_topology_of(repartition_topic)
         is_outbox = repartition_topic in self.outboxes
-        if reader.channels or is_outbox or self.is_in_loop(repartition_topic):
+        if reader.exchanges or is_outbox or self.is_in_loop(repartition_topic):
             return False
         return (
             len(reader.sources) > 1
@@ -626,7 +627,7 @@ class Topology:
     def needs_order(self, repartition_topic: str) -> bool:
         """Whether the topic's records reach a step that depends on their order."""
         reader = self.sub_topology_of(repartition_topic)
-        if reader.channels or self.is_in_loop(repartition_topic):
+        if reader.exchanges or self.is_in_loop(repartition_topic):
             return False
         if any(
             source.route and source.route.name == repartition_topic for source in reader.sources

@@ -9,7 +9,7 @@ sides are buffered until nothing can join them any more.
   of its own bounds by more than grace. It has left the buffer then: a row that comes still later
   does not join it, so no result is ever retracted.
 - While stream time passes a silent partition, the rows of a side that is never emitted alone stay,
-  and the other side's rows are late only by `JoinTime`, a watermark that waits longer.
+  and the other side's rows are late only by `JoinTime`, which waits longer.
 
 `join_buffer` says how the rows are stored. With the native codec, an inner join has its rows and its
 loop in C, and writes the same bytes.
@@ -53,7 +53,7 @@ class JoinSide(NamedTuple):
     after_ms: int
     late_ms: int
     join: Callable[[Any, Any], Any]
-    pulse: Any
+    heartbeat: Any
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
     decode_other: Callable[[bytes], Any]
@@ -161,7 +161,7 @@ class StreamJoin(Operator):
         results: list[Joined] = []
         other = RIGHT if side == LEFT else LEFT
         is_left = side == LEFT
-        join, pulse = inlined(self._join)
+        join, heartbeat = inlined(self._join)
         encode = self._serdes[side].encode
         decode = self._readers[side]
         decode_other = self._readers[other]
@@ -216,8 +216,8 @@ class StreamJoin(Operator):
                         matches.append(partner_sequence)
                     if value is UNSET:
                         value = decode(encoded)
-                    if pulse.is_due:
-                        pulse.beat()
+                    if heartbeat.is_due:
+                        heartbeat.beat()
                     if (partner_value := decoded.get(partner_sequence)) is None:
                         partner_value = decode_other(partner)
                         if shares_others:

@@ -4,9 +4,6 @@ A task whose last commit lacks a *target* (a new table or sink; see `topology.up
 leaves its input waiting, and takes the records below its offset once more. The group's offset stays
 where it is; the commits say how far the backfill has come. A task downstream of a repartition topic
 runs as usual, and only keeps its table from queries. `BackfillJob` does the reading.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
-share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations
@@ -22,8 +19,8 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.operators.event_sourcing import command_records
 from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider
 from flowlog.streams.refusals import cannot_backfill, sink_was_removed
-from flowlog.streams.runtime.steps.surroundings import Surroundings
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.steps.task_context import TaskContext
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.stored.dead_letters import Letter
@@ -42,21 +39,21 @@ from flowlog.streams.topology.upkeep.backfill import (
 from flowlog.streams.topology.upkeep.replay import routes
 
 
-class Backfills(Share):
+class Backfills(TaskHold):
     """The backfill job's state in one task: the earlier records that its targets lack.
 
     It holds the input while it reads earlier records, and holds the queries as of the last commit.
     """
 
-    def __init__(self, task: Task, around: Surroundings, last: TaskPosition) -> None:
+    def __init__(self, task: Task, task_context: TaskContext, last: TaskPosition) -> None:
         """Find the backfills that are due.
 
         Raises:
             StateError: a table cannot get each earlier record once.
         """
         super().__init__(task)
-        self._around = around
-        self._has_histories = bool(history_inputs(around.topology, task.sub_topology))
+        self._task_context = task_context
+        self._has_histories = bool(history_inputs(task_context.topology, task.sub_topology))
         self._sources = {source.topic.name: source for source in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
         self._retimed = _stores_in(last.retimed)
@@ -92,7 +89,7 @@ class Backfills(Share):
             names = {name for backfill in self.pending for name in backfill.targets}
             stores = self.task.sub_topology.stores
             self.incomplete = frozenset(node.name for node in stores if _follows(node, names))
-            self.task.shares.refresh()
+            self.task.holds.refresh()
 
     def set_range(self, offset: int, end_offset: int) -> None:
         """Move the running backfill. It ends when nothing is left."""
@@ -112,8 +109,8 @@ class Backfills(Share):
         backfill = self.pending[0]
         task = self.task
         if backfill.partition >= 0:
-            place = self._around.topology.partitioner_of(task.sub_topology)
-            count = self._around.partition_counts[backfill.topic]
+            place = self._task_context.topology.partitioner_of(task.sub_topology)
+            count = self._task_context.partition_counts[backfill.topic]
             messages = [
                 message
                 for message in messages
@@ -131,12 +128,12 @@ class Backfills(Share):
         try:
             self._run(messages)
             # The records of a history, or of several partitions, do not come in the order of time.
-            if not (self._has_histories or self._around.topology.placement.number):
+            if not (self._has_histories or self._task_context.topology.placement.number):
                 self.pending[0] = replace(self.pending[0], time_ms=pipeline.stream_time_ms)
         finally:
             pipeline.stream_time_ms = time_ms
         self._retimed = _stores_in(pipeline.step_times.save())
-        task.shares.refresh()
+        task.holds.refresh()
         pipeline.process_stages()
 
     def note_deleted(self, start_offset: int) -> None:
@@ -175,19 +172,19 @@ class Backfills(Share):
         }
 
     def _note_change(self) -> None:
-        """Tell the task's steps and marks which backfills are left."""
+        """Tell the task's steps and watermarks which backfills are left."""
         read = [
             backfill
             for backfill in self.pending
             if backfill.partition >= 0 or not self._sources[backfill.topic].is_repartition
         ]
         self.holds_input = bool(read)
-        self.task.shares.refresh()
-        self.task.progress.marks.backfilled = {
+        self.task.holds.refresh()
+        self.task.progress.watermarks.backfilled = {
             name for backfill in read for name in backfill.targets
         }
         if any(map(self._is_inherited, read)):
-            self.task.progress.marks.backfilled = set(self.task.progress.marks.sent)
+            self.task.progress.watermarks.backfilled = set(self.task.progress.watermarks.sent)
 
     # What is due
 
@@ -199,7 +196,7 @@ class Backfills(Share):
 
     def _inherited(self, last: TaskPosition) -> Iterator[Backfill]:
         yield from filter(self._is_inherited, last.backfills)
-        for topics in self._around.topology.aggregate_topics():
+        for topics in self._task_context.topology.aggregate_topics():
             for topic in (topics.events, topics.outcomes):
                 if topic not in self._sources:
                     continue
@@ -208,8 +205,8 @@ class Backfills(Share):
                     yield from self._in_earlier_partitions(topic, (owner.name,))
 
     def _in_earlier_partitions(self, topic: str, names: tuple[str, ...]) -> Iterator[Backfill]:
-        if self._around.topology.placement.number:
-            count = self._around.partition_counts[topic]
+        if self._task_context.topology.placement.number:
+            count = self._task_context.partition_counts[topic]
             for number in earlier_partitions(self.task.partition, count):
                 yield Backfill(topic, names, 0, END_UNKNOWN, number)
 
@@ -281,7 +278,7 @@ class Backfills(Share):
                 for number, end_offset in sorted(last.routed.get(topic, {}).items()):
                     yield Backfill(topic, self._checked_empty(names), 0, end_offset, number)
             elif source.is_repartition:
-                if task.sub_topology.channels:  # Each view has channels of its own.
+                if task.sub_topology.exchanges:  # Each view has exchanges of its own.
                     self._checked_empty(names)
                 elif offset:
                     raise cannot_backfill(names[0], f"other tables have read {topic} before")
@@ -308,7 +305,7 @@ class Backfills(Share):
     def _bind(self, backfill: Backfill) -> Callable[[Sequence[Any]], None]:
         task = self.task
         path = compile_path(task.sub_topology, self._sources[backfill.topic], backfill.targets)
-        run = task.pipeline.bind_silent(path.segment, path.origin, backfill.targets)
+        run = task.pipeline.bind_silent(path.chain, path.origin, backfill.targets)
         if (origin := path.origin).events:
             assert isinstance(origin, DeciderNode), origin.name
             return lambda messages: run(list(self._known_events(origin, messages)))

@@ -1,15 +1,12 @@
 """Rolling upgrades: lets joins, windows and sorters store their state in newer, more compact layouts.
 
-These are the rows of `LAYOUT_FORMAT` and `BLOCK_FORMAT`, and the `FormatGate` says when they are
+These are the rows of `LAYOUT_FORMAT` and `PACKED_FORMAT`, and the `FormatGate` says when they are
 allowed. Among them are *panes*: slices of time whose partial aggregates overlapping windows share.
 The job also asks for `VIEWS_FORMAT`, if the app has gathered views.
 
 The earlier rows need no conversion: the steps read both layouts.
 With `OLD_LAYOUTS` set, joins and sessions convert the new rows back, some at each commit.
 Panes are given up before their task takes input, also if changed code cannot use them.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task. A
-share may *hold* (pause) the task's input, time or queries, or its handover to a new version of the app.
 """
 
 from __future__ import annotations
@@ -18,9 +15,9 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from flowlog.streams.formats import BLOCK_FORMAT, LAYOUT_FORMAT, VIEWS_FORMAT
+from flowlog.streams.formats import LAYOUT_FORMAT, PACKED_FORMAT, VIEWS_FORMAT
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import PLAIN_BYTES_MAX, LayoutUse, TaskPosition
 from flowlog.streams.topology.code.batch_plan import plan_batches
@@ -35,7 +32,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 _ENTRY_BYTES: Final = 17  # beside a name in a commit: its quotes, and a time
 
 
-class LayoutShare(Share):
+class LayoutHold(TaskHold):
     """The job's state in one task: which layouts its stores may use, and do use.
 
     While stores give up their panes, it holds the input, the time and the queries of these.
@@ -64,10 +61,10 @@ class LayoutShare(Share):
         for stage in self.task.pipeline.operator_stages:
             stage.operator.may_use_new_layout = is_allowed
 
-    def allow_blocks(self) -> None:
-        self.task.pipeline.may_use_blocks = True
+    def allow_packed_format(self) -> None:
+        self.task.pipeline.may_use_packed_format = True
         for stage in self.task.pipeline.operator_stages:
-            stage.operator.may_use_blocks = True
+            stage.operator.may_use_packed_format = True
 
     def convert(self) -> None:
         """Take one step. The task must have nothing to commit before, and be committed after."""
@@ -96,7 +93,7 @@ class LayoutShare(Share):
         if self._converting and not self._has_panes(self._converting[0]):
             self.task.pipeline.stage_of(self._converting.pop(0)).build_again()
             self._hold()
-            self.task.shares.refresh()
+            self.task.holds.refresh()
 
     @property
     def is_outdated(self) -> bool:
@@ -114,74 +111,75 @@ class LayoutShare(Share):
         return LayoutUse.STORED if is_stored else self._least
 
 
-def _has_use_for_blocks(topology: Topology, sub_topology: SubTopology) -> bool:
-    """Whether a store or a repartition topic can use blocks, or names fill much of each commit."""
+def _has_use_for_packed_format(topology: Topology, sub_topology: SubTopology) -> bool:
+    """Whether a store or a repartition topic can use `PACKED_FORMAT`, or names fill much of each commit."""
     names = [node.name for node in sub_topology.stores] + [
         written.destination.name for written in sub_topology.writes
     ]
     is_wide = sum(len(name) + _ENTRY_BYTES for name in names) > PLAIN_BYTES_MAX // 2
-    if is_wide or any(node.uses_blocks for node in sub_topology.stores):
+    if is_wide or any(node.uses_packed_format for node in sub_topology.stores):
         return True
-    return (plan := plan_batches(topology, sub_topology)) is not None and plan.makes_blocks
+    return (
+        plan := plan_batches(topology, sub_topology)
+    ) is not None and plan.makes_partial_aggregates
 
 
-class LayoutJob(Job[LayoutShare]):
+class LayoutJob(Job[LayoutHold]):
     """The job that tells tasks when new layouts are allowed, and lets stores give up panes."""
 
     name = "a change of layouts"
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        has_use = any(node.knows_new_layout for _, node in tools.around.topology.stores())
-        self._is_wanted = has_use and not tools.links.formats.keeps_old_formats
-        self._is_allowed = self._is_wanted and tools.links.formats.allows(LAYOUT_FORMAT)
-        topology = tools.around.topology
-        self._wants_blocks = any(
-            _has_use_for_blocks(topology, sub_topology) for sub_topology in topology.sub_topologies
+        has_use = any(node.knows_new_layout for _, node in tools.task_context.topology.stores())
+        self._is_wanted = has_use and not tools.session_context.formats.keeps_old_formats
+        self._is_allowed = self._is_wanted and tools.session_context.formats.allows(LAYOUT_FORMAT)
+        topology = tools.task_context.topology
+        self._wants_packed_format = any(
+            _has_use_for_packed_format(topology, sub_topology)
+            for sub_topology in topology.sub_topologies
         )
-        if self._wants_blocks:  # An app without commits begins at once.
-            tools.links.formats.allows(BLOCK_FORMAT)
-        self._awaits_views_format = any(part.channels for part in topology.sub_topologies)
+        if self._wants_packed_format:  # An app without commits begins at once.
+            tools.session_context.formats.allows(PACKED_FORMAT)
+        self._awaits_views_format = any(part.exchanges for part in topology.sub_topologies)
         self._ask_for_views_format()
 
     def _ask_for_views_format(self) -> None:
         if self._awaits_views_format:
-            self._awaits_views_format = not self._links.formats.allows(VIEWS_FORMAT)
+            self._awaits_views_format = not self._session_context.formats.allows(VIEWS_FORMAT)
 
-    def join(self, task: Task, last: TaskPosition) -> LayoutShare:
+    def join(self, task: Task, last: TaskPosition) -> LayoutHold:
         self._is_allowed |= self._is_wanted and last.layouts is LayoutUse.STORED
-        return LayoutShare(
+        return LayoutHold(
             task, last.layouts, is_wanted=self._is_wanted, is_allowed=self._is_allowed
         )
 
-    def poll(self, shares: Sequence[LayoutShare]) -> Sequence[LayoutShare]:
-        if shares:
+    def poll(self, holds: Sequence[LayoutHold]) -> Sequence[LayoutHold]:
+        if holds:
             self._ask_for_views_format()
-        if self._is_wanted and shares:
-            self._is_allowed |= self._links.formats.allows(LAYOUT_FORMAT)
+        if self._is_wanted and holds:
+            self._is_allowed |= self._session_context.formats.allows(LAYOUT_FORMAT)
         if self._is_allowed:
-            for share in shares:
-                if not share.is_allowed:
-                    share.allow(is_allowed=True)
+            for hold in holds:
+                if not hold.is_allowed:
+                    hold.allow(is_allowed=True)
         waiting = [
-            share
-            for share in shares
-            if self._wants_blocks and not share.task.pipeline.may_use_blocks
+            hold
+            for hold in holds
+            if self._wants_packed_format and not hold.task.pipeline.may_use_packed_format
         ]
-        if waiting and self._links.formats.allows(BLOCK_FORMAT):
-            for share in waiting:
-                share.allow_blocks()
+        if waiting and self._session_context.formats.allows(PACKED_FORMAT):
+            for hold in waiting:
+                hold.allow_packed_format()
         return [
-            share
-            for share in shares
-            if share.holds_input or (not self._is_wanted and share.is_outdated)
+            hold for hold in holds if hold.holds_input or (not self._is_wanted and hold.is_outdated)
         ]
 
-    def need(self, share: LayoutShare) -> Need:
+    def need(self, hold: LayoutHold) -> Need:
         return Need.COMMIT
 
-    def step(self, share: LayoutShare, is_over: IsOver) -> bool:
-        share.task.progress.needs_commit = True
-        if share.holds_input:
-            share.convert()
+    def step(self, hold: LayoutHold, is_over: IsOver) -> bool:
+        hold.task.progress.needs_commit = True
+        if hold.holds_input:
+            hold.convert()
         return True

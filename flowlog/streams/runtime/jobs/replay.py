@@ -4,8 +4,6 @@ The requests are in the app's *replay log*, a topic that is read outside the con
 
 A task's earlier owner may have committed a replay that this worker has not read yet. So a task replays
 nothing until the log has been read to an end that was looked up after the task had started.
-
-A *job* is long work that a worker does beside its input, and its *share* is its state in one task.
 """
 
 from __future__ import annotations
@@ -22,8 +20,8 @@ from flowlog.streams.control.logs.app_logs import LetterLog
 from flowlog.streams.control.logs.control_log import LOOK_S
 from flowlog.streams.ports import Work
 from flowlog.streams.runtime.steps.lifecycle import RUNNING
-from flowlog.streams.runtime.steps.surroundings import Surroundings
-from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.steps.task_context import TaskContext
+from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.failures import record_of
@@ -38,15 +36,15 @@ log: Final = logging.getLogger("flowlog.streams.replays")
 READ_S: Final = 0.1
 
 
-class ReplayShare(Share):
+class ReplayHold(TaskHold):
     """The job's state in one task: the dead letters that wait to be retried there.
 
     It never pauses the task, and commits each outcome as a record of the replay log.
     """
 
-    def __init__(self, task: Task, around: Surroundings, ticket: int) -> None:
+    def __init__(self, task: Task, task_context: TaskContext, ticket: int) -> None:
         super().__init__(task)
-        self._around = around
+        self._task_context = task_context
         self.ticket = ticket
         """The log must have been read to its end after this number was drawn."""
         self.due: list[tuple[str, int, Letter]] = []
@@ -57,16 +55,16 @@ class ReplayShare(Share):
     @cached_property
     def replayer(self) -> Replayer:
         task = self.task
-        around = self._around
+        task_context = self._task_context
         return Replayer(
-            around.topology,
-            around.partition_counts,
+            task_context.topology,
+            task_context.partition_counts,
             task.pipeline,
-            task.shares.of(Backfills),
+            task.holds.of(Backfills),
         )
 
 
-class ReplayJob(Job[ReplayShare]):
+class ReplayJob(Job[ReplayHold]):
     """The job that replays the dead letters that users ask for.
 
     It does nothing in an app without `fl.dlq()`.
@@ -76,15 +74,15 @@ class ReplayJob(Job[ReplayShare]):
 
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
-        links = tools.links
+        session_context = tools.session_context
         transport = tools.transport
         self._lock = threading.Lock()
-        self._log = LetterLog(links.quick_admin, links.app)
+        self._log = LetterLog(session_context.quick_admin, session_context.app)
         self._drawn_ticket = self._served_ticket = 0
         self._goal: tuple[int, int] | None = None
         """A ticket, and the end offset that serves it."""
         self._is_closed = False
-        has_letters = bool(links.topics.topology.dead_letter_topics)
+        has_letters = bool(session_context.topics.topology.dead_letter_topics)
         self._work = transport.start("flowlog-replays", self._follow()) if has_letters else None
 
     def close(self) -> None:
@@ -95,55 +93,55 @@ class ReplayJob(Job[ReplayShare]):
 
     # The task thread
 
-    def join(self, task: Task, last: TaskPosition) -> ReplayShare:
+    def join(self, task: Task, last: TaskPosition) -> ReplayHold:
         self._drawn_ticket += 1
-        return ReplayShare(task, self._tools.around, self._drawn_ticket)
+        return ReplayHold(task, self._tools.task_context, self._drawn_ticket)
 
-    def poll(self, shares: Sequence[ReplayShare]) -> Sequence[ReplayShare]:
-        role = self._links.guard.role
+    def poll(self, holds: Sequence[ReplayHold]) -> Sequence[ReplayHold]:
+        role = self._session_context.guard.role
         if not self._log.replays.waiting or not role.is_live or role.drain_request:
             return ()
         by_part = {}
         with self._lock:
             served = self._served_ticket
             waiting = list(self._log.replays.waiting.items())
-        for share in shares:
-            task = share.task
-            share.due = []
+        for hold in holds:
+            task = hold.task
+            hold.due = []
             # A commit without offsets would not fence a worker that has lost the task.
-            if share.ticket <= served and task.next_offsets:
-                by_part.update({(topic, task.partition): share for topic in task.topics})
-        deferred = {deferral.record for deferral in self._links.guard.versions.deferred}
+            if hold.ticket <= served and task.next_offsets:
+                by_part.update({(topic, task.partition): hold for topic in task.topics})
+        deferred = {deferral.record for deferral in self._session_context.guard.versions.deferred}
         sinks = {
             connector.name
-            for connector in self._links.topics.topology.connectors
+            for connector in self._session_context.topics.topology.connectors
             if connector.kind == "sink"
         }
         for name, (request, asked) in waiting:
             if asked.step in sinks and asked.sink_record:
                 continue  # See `SinkReplays`.
-            letter = self._log.replays.as_seen_by(self._links.app, asked)
+            letter = self._log.replays.as_seen_by(self._session_context.app, asked)
             if deferred and record_of(letter) in deferred:
                 continue  # The next version has left the record out, and replays it after the switch.
             owner = by_part.get(self._place(letter))
             if owner is not None and owner.taken.get(name, -1) not in (None, request):
                 owner.due.append((name, request, letter))
-        return [share for share in shares if share.due]
+        return [hold for hold in holds if hold.due]
 
-    def need(self, share: ReplayShare) -> Need | None:
+    def need(self, hold: ReplayHold) -> Need | None:
         """A letter's task waits for all its calls, so it first works off those that have no place yet."""
         has_backlog = any(
-            len(queue.records) > queue.node.concurrency for queue in share.task.calls.stages
+            len(queue.records) > queue.node.concurrency for queue in hold.task.calls.stages
         )
-        return Need.TURN if share.task.is_loaded and not has_backlog else None
+        return Need.TURN if hold.task.is_loaded and not has_backlog else None
 
-    def step(self, share: ReplayShare, is_over: IsOver) -> bool:
-        task = share.task
-        for name, request, letter in share.due:
+    def step(self, hold: ReplayHold, is_over: IsOver) -> bool:
+        task = hold.task
+        for name, request, letter in hold.due:
             task.progress.needs_commit = True
             with self._steps.calling(task):
-                state = share.replayer.run(letter, request, task.wall_clock())
-            share.taken[name] = None if state == "replayed" else request
+                state = hold.replayer.run(letter, request, task.wall_clock())
+            hold.taken[name] = None if state == "replayed" else request
             if is_over() or task.state is not RUNNING:
                 break
         return True
@@ -157,11 +155,11 @@ class ReplayJob(Job[ReplayShare]):
 
         The app's first task refuses the letters that belong to none.
         """
-        topics = self._links.topics
+        topics = self._session_context.topics
         place = place_of(letter, topics.topology, topics.counts)
         sources = topics.topology.source_topics()
         for part in topics.topology.sub_topologies if place else ():
-            if any(place and place[0] == channel.topic.name for channel in part.channels):
+            if any(place and place[0] == exchange.topic.name for exchange in part.exchanges):
                 return part.topics[0], 0
         if place is not None and place[0] in sources and 0 <= place[1] < topics.counts[place[0]]:
             return place
@@ -194,7 +192,7 @@ class ReplayJob(Job[ReplayShare]):
             and not self._goal
             and (ticket := self._drawn_ticket) > self._served_ticket
         ):
-            self._goal = ticket, self._links.quick_admin.end_offsets([part])[part]
+            self._goal = ticket, self._session_context.quick_admin.end_offsets([part])[part]
         if self._goal is not None and self._log.next_offset >= self._goal[1]:
             self._served_ticket = self._goal[0]
             self._goal = None

@@ -38,10 +38,10 @@ from flowlog.streams.runtime.results.counters import TaskCounts
 from flowlog.streams.runtime.results.failures import REPORTED_CHARACTERS, excerpt
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.runtime.tasks.transaction_shares import WaitingShare
+from flowlog.streams.runtime.tasks.transaction_holds import WaitingHold
 from flowlog.streams.topology.graph.names import (
-    HELD_SUFFIX,
     INBOX,
+    STAGED_SUFFIX,
     name_and_version,
     serves_gathering,
 )
@@ -86,13 +86,13 @@ class Reporter:
         for task_counts in counts.values():
             topics.update(task_counts.topics)
         name = name_and_version(session.topology.app)[0]
-        links = session.links
-        inactive = inactive_versions(name, links.guard.versions, links.clock.now_ms())
+        context = session.context
+        inactive = inactive_versions(name, context.guard.versions, context.clock.now_ms())
         return WorkerReport(
             app=session.topology.app,
             run_id=self._run_id,
             flowlog_version=__version__,
-            member_id=session.links.input.member_id(),
+            member_id=session.context.input.member_id(),
             pid=os.getpid(),
             uptime_s=time.monotonic() - self._started_s,
             unready_reason=reason or "",
@@ -158,11 +158,11 @@ def _steps(
 
 
 def _by_shown_step(graph: Graph, seconds: dict[str, float]) -> dict[str, float]:
-    """The times, with that of held rows under their view, and that of the inbox under its topic."""
+    """The times, with that of staged rows under their view, and that of the inbox under its topic."""
     shown: dict[str, float] = {}
     for step, step_s in seconds.copy().items():
         task = graph.views_task
-        name = task.topic if task and step == INBOX else step.removesuffix(HELD_SUFFIX)
+        name = task.topic if task and step == INBOX else step.removesuffix(STAGED_SUFFIX)
         shown[name] = shown.get(name, 0.0) + step_s
     return shown
 
@@ -187,7 +187,7 @@ def _tasks(session: Session, counts: Mapping[TaskId, TaskCounts]) -> tuple[TaskR
     reports = {
         job.task_id: _restoring(session.topology, job) for job in session.tasks.restoring_jobs()
     }
-    now_s = session.links.clock.monotonic_s()
+    now_s = session.context.clock.monotonic_s()
     for task in list(session.tasks.running.values()):
         reports[task.id] = _running(task, counts.get(task.id, TaskCounts()), now_s)
     return tuple(reports[task_id] for task_id in sorted(reports))
@@ -213,7 +213,7 @@ def _restoring(topology: Topology, job: RestoreJob) -> TaskReport:
 
 
 def _running(task: Task, counts: TaskCounts, now_s: float) -> TaskReport:
-    state: TaskStatus = "backfilling" if task.shares.is_filling else "running"
+    state: TaskStatus = "backfilling" if task.holds.is_filling else "running"
     reason, text = _wait_of(task)
     report = TaskReport(
         str(task.id),
@@ -236,9 +236,9 @@ def _running(task: Task, counts: TaskCounts, now_s: float) -> TaskReport:
 
 def _wait_of(task: Task) -> tuple[str, str]:
     """The reason, and its text."""
-    for share in task.shares.all:
-        if isinstance(share, WaitingShare) and share.wait:
-            return "source", share.wait
+    for hold in task.holds.all:
+        if isinstance(hold, WaitingHold) and hold.wait:
+            return "source", hold.wait
     if steps := [
         stage.node.name for stage in task.calls.stages if stage.is_waiting or stage.is_full
     ]:

@@ -26,7 +26,7 @@ from flowlog.streams.topology.graph.walks import (
     skips_old_events,
     steps_from,
 )
-from flowlog.streams.topology.segment import Given
+from flowlog.streams.topology.operator_chain import Given
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.failed_rows import packed_topics, row_keys
 from flowlog.streams.topology.upkeep.replay import gets_source_value
@@ -78,7 +78,7 @@ class StepInputs:
         kept = StepInput(
             self._app, topic, self._partition, "" if step is None else step.replay_role
         )
-        kept = replace(kept, era=getattr(message, "era", 0))
+        kept = replace(kept, era=getattr(message, "erasure_epoch", 0))
         if step is not None and step.public_name != step.name:
             kept = replace(kept, part=step.name)
         if type(message) is LetterMessage and (first := message.letter.input):

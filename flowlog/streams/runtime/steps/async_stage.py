@@ -12,8 +12,6 @@ with each commit. If it cannot store them, the whole task waits until the queue 
 
 `LookAhead` starts calls for messages that the task has buffered, but not taken. A commit stores their
 results too (`keep_results`), so that a restart need not call again (`recall`).
-
-A *lane* is a sequence of calls that must run one after the other, such as those of one key.
 """
 
 from __future__ import annotations
@@ -39,7 +37,7 @@ from flowlog.streams.topology.graph.nodes import MapNode
 
 from .call_log import OpenRecord
 from .call_queue import CallQueue, CallTools
-from .pulse import Pulse
+from .heartbeat import StepHeartbeat
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -75,7 +73,9 @@ class AsyncStage(CallQueue):
     function's arguments. An `Item` wraps those if the call needs more, such as retries or a `ctx`.
     """
 
-    def __init__(self, node: MapNode, tools: CallTools, pulse: Pulse, *, has_stored: bool) -> None:
+    def __init__(
+        self, node: MapNode, tools: CallTools, heartbeat: StepHeartbeat, *, has_stored: bool
+    ) -> None:
         """`has_stored`: earlier code, whose function may have suspended, has left records."""
         function = node.function
         options = node.options
@@ -102,7 +102,7 @@ class AsyncStage(CallQueue):
         """Whether its input is a table's updates, of which a later one may replace an earlier."""
         self._update_calls: dict[bytes | None, Call] = {}
         """If so, by key, the last call that has not ended."""
-        self._pulse = pulse
+        self._heartbeat = heartbeat
         """Lets the worker's watchdog look between two calls on the task thread."""
 
     def process(self, stream_time_ms: int) -> None:
@@ -198,10 +198,10 @@ class AsyncStage(CallQueue):
                 item.trace = tools.traces.context_of(self.node, key, message)
             values = (item,)
         elif TRAIL.calls_left and self.may_suspend:  # A crash report names the message.
-            return Call(self.caller, self._lane(key), values, message=message)
-        return Call(self.caller, self._lane(key), values)
+            return Call(self.caller, self._ordering_key(key), values, message=message)
+        return Call(self.caller, self._ordering_key(key), values)
 
-    def _lane(self, key: bytes | None) -> Hashable | None:
+    def _ordering_key(self, key: bytes | None) -> Hashable | None:
         if self._ordered == "partition":
             return self.caller.task
         return None if key is None or self._ordered == "none" else (self.caller.task, key)
@@ -265,8 +265,8 @@ class AsyncStage(CallQueue):
         key, values, timestamp_ms, message, _, _ = row
         id_number = ids.next_number(message) if ids.is_numbered else 0
         call = self.new_call(key, values, timestamp_ms, message, id_number)
-        if self._pulse.is_due:
-            self._pulse.beat()
+        if self._heartbeat.is_due:
+            self._heartbeat.beat()
         try:
             copy_context().run(self.caller.function(*call.arguments).send, None)
         except StopIteration as stop:
@@ -293,15 +293,17 @@ class AsyncStage(CallQueue):
     def keep_results(self, calls: Iterable[tuple[Any, Call]]) -> None:
         """Have the next commit store the results for these messages, which the task has not taken.
 
-        A call that has failed is made again, and so must the later ones of its lane be.
+        A call that has failed is made again, and so must the later ones of its ordering key be.
         """
-        repeated_lanes: set[Hashable] = set()
+        repeated_ordering_keys: set[Hashable] = set()
         for message, call in calls:
             if message.offset() in self._kept:
                 continue
-            is_kept = call.lane not in repeated_lanes and self._keep_result(message, call)
-            if not is_kept and call.lane is not None:
-                repeated_lanes.add(call.lane)
+            is_kept = call.ordering_key not in repeated_ordering_keys and self._keep_result(
+                message, call
+            )
+            if not is_kept and call.ordering_key is not None:
+                repeated_ordering_keys.add(call.ordering_key)
 
     def _keep_result(self, message: Any, call: Call) -> bool:
         if not call.is_done or call.is_cancelled or isinstance(call.result, BaseException):

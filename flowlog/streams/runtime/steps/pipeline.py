@@ -1,14 +1,14 @@
 """Runs one task's records through the app's steps.
 
 A *stage* is a step that buffers rows: an operator with state, such as a table or a join, or an async step.
-A *segment* is the generated function for the stateless steps between a topic or stage and the next ones.
+The stateless steps between a topic or stage and the next ones form an operator chain.
 
-    messages --> segment --> stage --> segment --> stage --> segment --> outputs
+    messages --> chain --> stage --> chain --> stage --> chain --> outputs
                                |                     |
                                +------- flush -------+--> changelogs --> written --> stores
 
-`run` gives a batch to its topic's segment, which fills the buffers of the first stages. Each stage then
-gets a turn, in the order of the graph, and hands its results to the segment after it (`follow`).
+`run` gives a batch to its topic's chain, which fills the buffers of the first stages. Each stage then
+gets a turn, in the order of the graph, and hands its results to the chain after it (`follow`).
 In a `flush` each stage gets a last turn, and emits its changes. Those still pass through the later
 stages, so one commit has all effects of its input. `written` updates the stores once that is durable.
 
@@ -31,12 +31,12 @@ from flowlog.streams.operators.steps.cron_clock import CronClock
 from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.progress.waits import Lateness
 from flowlog.streams.runtime.results.cause_writer import CauseWriter
+from flowlog.streams.runtime.results.commit_batch_writer import CommitBatchWriter
 from flowlog.streams.runtime.results.counters import Tally, TaskCounts
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.runtime.results.missed_rows import MissedRows
 from flowlog.streams.runtime.results.newer_rows import NewerRows
 from flowlog.streams.runtime.results.output_metadata import OutputMetadata
-from flowlog.streams.runtime.results.parcel_writer import ParcelWriter
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.runtime.results.unreported import Unreported
 from flowlog.streams.serdes.serde import Serde
@@ -46,7 +46,7 @@ from flowlog.streams.stored.positions import OpenCalls, TaskPosition
 from flowlog.streams.topology.analysis.delays import outlasts_silence
 from flowlog.streams.topology.code.batch_plan import plan_batches
 from flowlog.streams.topology.graph.nodes import GlobalTableNode, MapNode, Node, OperatorNode
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import SubTopology, TaskId
 
 from .async_stage import AsyncStage
@@ -54,14 +54,14 @@ from .batch_ways import ColumnWay, FrameWay, writers_of
 from .building import OperatorStages
 from .call_queue import CallTools
 from .lifecycle import Lifecycle
-from .old_records import OldRecords, take_eras
+from .old_records import OldRecords, take_erasure_epochs
 from .stages import OperatorStage, TaskStage, delayed_ms
 from .state_calls import StateCallStage
 from .step_times import StepTimes
 from .step_writer import StepWriter
 from .store_writer import InputsRead, StoreWriter
-from .surroundings import Surroundings
 from .task_calls import TaskCalls
+from .task_context import TaskContext
 from .transaction_input import TransactionInput
 from .views_task import ViewsTask
 
@@ -95,10 +95,10 @@ class Owner(Protocol):
         """The task's state, which knows the steps that wait for async calls."""
 
     @property
-    def shares(self) -> Holds: ...
+    def holds(self) -> Holds: ...
 
-    def time_arguments(self, segment: Segment, topic: str) -> Mapping[str, Any]:
-        """What a segment needs to keep time. The topic is the one it reads; "" after a stage."""
+    def time_arguments(self, chain: OperatorChain, topic: str) -> Mapping[str, Any]:
+        """What a chain needs to keep time. The topic is the one it reads; "" after a stage."""
 
     def expects_records(self) -> bool:
         """Whether records in flight may still need a table's current rows."""
@@ -118,7 +118,7 @@ class Pipeline:
 
     def __init__(
         self,
-        around: Surroundings,
+        task_context: TaskContext,
         sub_topology: SubTopology,
         partition: int,
         *,
@@ -128,48 +128,52 @@ class Pipeline:
         open_calls: Mapping[str, OpenCalls],
     ) -> None:
         """`open_calls`: by step, the waiting records that the `last` commit has stored."""
-        topology = around.topology
-        self._around = around
+        topology = task_context.topology
+        self._task_context = task_context
         self.owner = owner
-        self._holds = owner.shares
+        self._holds = owner.holds
         self.sub_topology = sub_topology
         self.lifecycle = owner.lifecycle
         self.id = TaskId(sub_topology.number, partition)
         self.stores = stores
-        self.wall_clock = around.wall_clock
+        self.wall_clock = task_context.wall_clock
         self.stream_time_ms = last.stream_time_ms
         """Records advance it. The task may too."""
         self.tally = Tally()
         """What it has counted since the last commit."""
         self.writer = StepWriter(
-            topology, sub_topology, around.partition_counts, self.tally, partition
+            topology, sub_topology, task_context.partition_counts, self.tally, partition
         )
         """Encodes what steps send, and applies `on_error=` to their failures."""
         self.outputs = self.writer.outputs
         """The rows for topics that the worker has not taken yet."""
-        if channels := [written.channel for written in sub_topology.writes if written.channel]:
-            self.outputs.parcels = ParcelWriter(
-                channels,
+        if exchanges := [written.exchange for written in sub_topology.writes if written.exchange]:
+            self.outputs.commit_batches = CommitBatchWriter(
+                exchanges,
                 f"{sub_topology.topics[0]}-{partition}",
-                around.topic_ids,
-                has_transactions=around.has_transactions,
+                task_context.topic_ids,
+                has_transactions=task_context.has_transactions,
             )
         self.views: ViewsTask | None = None
-        """Only in the task of the gathered views, whose input comes in *channels* of one topic."""
-        if sub_topology.channels:
-            self.views = ViewsTask(sub_topology, around.wall_clock, self._holds.filling_stores)
-        self.pool = around.pool
-        self.calls = TaskCalls(topology, sub_topology, around.pool, open_calls)
+        """Only in the task of the gathered views, whose input comes in exchanges of one topic."""
+        if sub_topology.exchanges:
+            self.views = ViewsTask(
+                sub_topology, task_context.wall_clock, self._holds.filling_stores
+            )
+        self.pool = task_context.pool
+        self.calls = TaskCalls(topology, sub_topology, task_context.pool, open_calls)
         """Its async steps. Their waiting records hold back the time of the steps behind them."""
         self.step_times = StepTimes(
             sub_topology,
             stores,
             last,
-            has_one_partition=topology.has_one_partition(sub_topology, around.partition_counts),
+            has_one_partition=topology.has_one_partition(
+                sub_topology, task_context.partition_counts
+            ),
             stage_of=self.stage_of,
         )
         """The times that its steps give records. They hold back the time of the steps behind them too."""
-        self.old_records = OldRecords(around.erased, topology, sub_topology)
+        self.old_records = OldRecords(task_context.erased, topology, sub_topology)
         """The filter for records from before the erasure of their key."""
         self._causes = CauseWriter(sub_topology)
         self.outputs.filters += (
@@ -189,16 +193,21 @@ class Pipeline:
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
         self._missed_rows = MissedRows()
-        self._newer_rows = NewerRows(topology, self.tally, around.joined_newer_rows)
+        self._newer_rows = NewerRows(topology, self.tally, task_context.joined_newer_rows)
         self.store_writer = StoreWriter(
-            around, sub_topology, partition, stores=stores, outputs=self.outputs, views=self.views
+            task_context,
+            sub_topology,
+            partition,
+            stores=stores,
+            outputs=self.outputs,
+            views=self.views,
         )
         self.migrated: dict[str, Flushed] = {}
         """By store, the rows that the next commit replaces."""
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
-        """The segment downstream of each stage; bound once all stages exist."""
-        self.list_paths = around.list_paths
-        self._operators = OperatorStages(self, around, self.follow, self._drops)
+        """The chain downstream of each stage; bound once all stages exist."""
+        self.list_paths = task_context.list_paths
+        self._operators = OperatorStages(self, task_context, self.follow, self._drops)
         self._stages: dict[Node, TaskStage] = {
             stage.node: self._async_stage(stage.node)
             if isinstance(stage.node, MapNode)
@@ -219,15 +228,15 @@ class Pipeline:
         self.has_wall_timers = any(node.time.has_wall_timers for node in self._stages)
         self.takes_columns = False
         """Whether its batches bypass the generated code as columns; `bind` decides."""
-        self.may_use_blocks = False
-        """Whether it may write blocks to repartition topics; see `BLOCK_FORMAT`."""
+        self.may_use_packed_format = False
+        """Whether it may write partial aggregates to repartition topics; see `PACKED_FORMAT`."""
         self._in_order: list[TaskStage] = list(self._stages.values())
         queues = [
             stage if isinstance(stage, AsyncStage) else stage.calls
             for stage in self._in_order
             if isinstance(stage, AsyncStage | StateCallStage)
         ]
-        self.calls.bind(queues, around.pulse)
+        self.calls.bind(queues, task_context.heartbeat)
         stages = zip(sub_topology.stages, self._in_order, strict=True)
         self._after_turn = [
             stage for planned, stage in stages if planned.node not in self.calls.held
@@ -236,7 +245,7 @@ class Pipeline:
         self._flush_at = 0
         """The place in `_in_order` at which a flush that has waited for async calls goes on."""
         self._runs: dict[str, Callable[[Sequence[Any]], None]] = {}
-        """By input topic, its segment."""
+        """By input topic, its chain."""
         self._one_by_one = {
             source.topic.name for source in sub_topology.sources if source.is_one_by_one
         }
@@ -247,29 +256,33 @@ class Pipeline:
     def bind(self) -> None:
         """Connect the generated code to the stages, the outputs and the task's time."""
         for index, stage in enumerate(self.sub_topology.stages, 1):
-            run = self._bind(stage.segment, stage.node)
+            run = self._bind(stage.chain, stage.node)
             if stage.is_one_by_one:
                 run = partial(self._run_one_by_one, run, self._in_order[index:])
             self._followers[stage.node] = run
         for source in self.sub_topology.sources:
             topic = source.topic.name
-            self._runs[topic] = self._bind(source.segment, source.node, topic)
+            self._runs[topic] = self._bind(source.chain, source.node, topic)
         if self.views is not None:
-            self._bind_channels()
+            self._bind_exchanges()
         elif self.writer.traces is None:
             self._bind_ways()
 
-    def _bind_channels(self) -> None:
-        """Let the steps that read the channels take what the inbox emits."""
+    def _bind_exchanges(self) -> None:
+        """Let the steps that read the exchanges take what the inbox emits."""
         [gather_topic] = self.sub_topology.topics
         runs = {
-            source.topic.name: self._bind(source.segment, source.node, gather_topic)
-            for source in self.sub_topology.channels
+            source.topic.name: self._bind(source.chain, source.node, gather_topic)
+            for source in self.sub_topology.exchanges
         }
 
         def deliver(deliveries: Sequence[Delivery]) -> None:
-            for channel, messages in deliveries:
-                runs[channel](take_eras(messages) if self._around.erased.requests else messages)
+            for exchange, messages in deliveries:
+                runs[exchange](
+                    take_erasure_epochs(messages)
+                    if self._task_context.erased.requests
+                    else messages
+                )
 
         self._followers[self.sub_topology.stages[0].node] = deliver
 
@@ -285,30 +298,30 @@ class Pipeline:
         for stage in self.operator_stages:
             if isinstance(stage.operator, FrameStep):
                 stage.operator.writers = writers_of(stage.node, self.outputs)
-        if plan := plan_batches(self._around.topology, self.sub_topology):
+        if plan := plan_batches(self._task_context.topology, self.sub_topology):
             topic = plan.source.topic.name
-            arguments = self.owner.time_arguments(plan.source.segment, topic)
+            arguments = self.owner.time_arguments(plan.source.chain, topic)
             way = FrameWay if plan.frame_step else ColumnWay
             self._runs[topic] = way(self, plan, arguments, self._runs[topic]).run
             self.takes_columns = True
 
     def bind_silent(
         self,
-        segment: Segment,
+        chain: OperatorChain,
         origin: Node,
         targets: tuple[str, ...],
     ) -> Callable[[Sequence[Any]], None]:
-        """Bind a segment for records that only the targets of a backfill lack: `ctx.send` writes nothing."""
-        silent: dict[str, Any] = {"fail": self.writer.on_segment_failure(segment, origin, targets)}
-        for parameter, (_, serde) in segment.contexts.items():
+        """Bind a chain for records that only the targets of a backfill lack: `ctx.send` writes nothing."""
+        silent: dict[str, Any] = {"fail": self.writer.on_chain_failure(chain, origin, targets)}
+        for parameter, (_, serde) in chain.contexts.items():
             silent[parameter] = Ctx(serde, lambda *record: lambda: None)
-        return self._bind(segment, origin, replaced=silent)
+        return self._bind(chain, origin, replaced=silent)
 
     def bind_replay(
-        self, segment: Segment, step: Node, topic: str
+        self, chain: OperatorChain, step: Node, topic: str
     ) -> Callable[[Sequence[Any]], None]:
-        """Bind a segment for dead letters or stored rows, which no look-ahead has seen."""
-        return self._bind(segment, step, topic, looks_ahead=False)
+        """Bind a chain for dead letters or stored rows, which no look-ahead has seen."""
+        return self._bind(chain, step, topic, looks_ahead=False)
 
     def set_follower(self, node: Node, run: Callable[[Sequence[Any]], None]) -> None:
         """Replace the code that gets what a stage emits."""
@@ -434,7 +447,7 @@ class Pipeline:
 
     def is_holding(self, node: Node) -> bool:
         """Whether a step holds results back until time advances."""
-        if node in self._around.topology.off:
+        if node in self._task_context.topology.off:
             return True  # It may, so its readers must not get ahead of those of the live version.
         stages = (self._stages.get(step) for step in (node, node.schedule) if step is not None)
         return any(
@@ -446,17 +459,17 @@ class Pipeline:
     @property
     def counts(self) -> TaskCounts:
         """What the task has committed in this worker."""
-        return self._around.counters.snapshot().get(self.id, TaskCounts())
+        return self._task_context.counters.snapshot().get(self.id, TaskCounts())
 
     def dirty_count(self) -> int:
-        """How many keys, and rows of channels, wait for the next commit."""
+        """How many keys, and rows of exchanges, wait for the next commit."""
         key_count = sum(stage.dirty_count() for stage in self.operator_stages)
-        return key_count + self.outputs.parcel_row_count()
+        return key_count + self.outputs.commit_batch_row_count()
 
     def pin_changes(self) -> bool:
         """Count the changes since the last commit in the memory budget, until the next; False if too many."""
         size_bytes = sum(stage.dirty_bytes() for stage in self.operator_stages)
-        return self._around.memory.pin_changes(self, size_bytes)
+        return self._task_context.memory.pin_changes(self, size_bytes)
 
     def expired_count(self) -> int:
         """How many of the keys that wait for the next commit have expired."""
@@ -515,15 +528,15 @@ class Pipeline:
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""
-        self._around.memory.release(self)
+        self._task_context.memory.release(self)
         for stage in self.operator_stages:
             if stage.node.has_store:
                 self._write_store(stage, inputs, commit_number)
             if self.may_run:
-                stage.written(self._reached_ms(stage.node), self._around.memory, self._shrink)
+                stage.written(self._reached_ms(stage.node), self._task_context.memory, self._shrink)
         self.is_expiring = any(stage.needs_commit for stage in self.operator_stages)
         self.old_records.deleting.clear()
-        self._around.counters.commit(self.id, self.tally)
+        self._task_context.counters.commit(self.id, self.tally)
         for ids in self._ids.values():
             ids.committed()
         self._causes.committed()
@@ -549,9 +562,9 @@ class Pipeline:
 
     def release_memory(self) -> None:
         """Give the stages' memory back to the budget, when the task has ended."""
-        self._around.memory.release(self)
+        self._task_context.memory.release(self)
         for stage in self.operator_stages:
-            self._around.memory.release(stage.memory_user)
+            self._task_context.memory.release(stage.memory_user)
 
     # Wiring
 
@@ -583,14 +596,16 @@ class Pipeline:
 
     def _ids_of(self, step: Node) -> RecordIds:
         if step not in self._ids:
-            around = self._around
-            self._ids[step] = RecordIds(around.topology.app, step, is_replaying=not around.is_live)
+            task_context = self._task_context
+            self._ids[step] = RecordIds(
+                task_context.topology.app, step, is_replaying=not task_context.is_live
+            )
         return self._ids[step]
 
     def _async_stage(self, node: MapNode) -> TaskStage:
         tools = self.call_tools(node)
-        pulse = self._around.pulse
-        return AsyncStage(node, tools, pulse, has_stored=self.calls.has_stored(node))
+        heartbeat = self._task_context.heartbeat
+        return AsyncStage(node, tools, heartbeat, has_stored=self.calls.has_stored(node))
 
     def call_tools(self, node: Node) -> CallTools:
         """What a step whose calls go to the pool needs from the task."""
@@ -610,20 +625,20 @@ class Pipeline:
 
     def _bind(
         self,
-        segment: Segment | None,
+        chain: OperatorChain | None,
         origin: Node,
         topic: str = "",
         replaced: Mapping[str, Any] | None = None,
         *,
         looks_ahead: bool = True,
     ) -> Callable[[Sequence[Any]], None]:
-        """Bind a segment to this task; the result runs it and advances stream time."""
-        if segment is None:
+        """Bind a chain to this task; the result runs it and advances stream time."""
+        if chain is None:
             return lambda rows: None
-        bound = segment
+        bound = chain
         arguments = {**bound.constants, **self.owner.time_arguments(bound, topic)}
-        arguments["fail"] = self.writer.on_segment_failure(bound, origin)
-        arguments["pulse"] = self._around.pulse
+        arguments["fail"] = self.writer.on_chain_failure(bound, origin)
+        arguments["heartbeat"] = self._task_context.heartbeat
         arguments["dropped"] = self._drops.without_value
         arguments["missed_row"] = self._missed_rows.note
         arguments["newer_row"] = self._newer_rows.note
@@ -634,7 +649,7 @@ class Pipeline:
             arguments[parameter] = self._stages[node].inputs[side].append
         for parameter, table in bound.lookups.items():
             if isinstance(table, GlobalTableNode):
-                arguments[parameter] = self._around.global_rows.reader_of(table)
+                arguments[parameter] = self._task_context.global_rows.reader_of(table)
             else:
                 arguments[parameter] = table.lookup(self._operators.context_of(table))
         for parameter, step in bound.retimers.items():

@@ -2,8 +2,6 @@
 
 An *operator* has the logic and state of a table or join. Its stage feeds it rows and stream time,
 passes on its results, and flushes it at a commit.
-
-A *segment* is a run of consecutive steps that is compiled into one generated function.
 """
 
 from __future__ import annotations
@@ -16,11 +14,11 @@ from math import inf
 from operator import itemgetter
 from typing import Any, Protocol
 
-from flowlog.streams.operators.blocks import record_count
 from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.ordering.order_watch import OrderWatch
+from flowlog.streams.operators.partial_aggregates import record_count
 from flowlog.streams.operators.rows import (
     ROW_HEADERS,
     ROW_KEY,
@@ -46,14 +44,14 @@ from .late_records import LateRecords
 from .old_records import OldRecords
 
 Continue = Callable[[Sequence[Any]], None]
-"""Runs the segment after a stage over rows."""
+"""Runs the chain after a stage over rows."""
 
 Late = Callable[[Sequence[Row]], None]
 """Handles late rows."""
 
 
 class TaskStage(Protocol):
-    """A step that buffers rows. Upstream segments fill `inputs`, one list per side."""
+    """A step that buffers rows. Upstream operator chains fill `inputs`, one list per side."""
 
     inputs: Sequence[list[Any]]
 
@@ -104,7 +102,7 @@ class OperatorStage:
         self.on_late: Callable[[], None] | None = None
         """If it is set, it is called for records that came too late."""
         self.before_publishing: Callable[[Flushed], None] | None = None
-        """If it is set, it may replace all that the operator has flushed; see `HeldRows`."""
+        """If it is set, it may replace all that the operator has flushed; see `StagedRows`."""
         self.warns = True
         self._advanced_ms = self._due_until_ms = self.now_ms
         """The times of the last `advance` whose results are all emitted, and of the one after it."""
@@ -349,7 +347,7 @@ class OperatorStage:
         before = self.operator
         self.operator = self.node.build(replace(self._context, stores=stores, now_ms=now_ms))
         self.operator.may_use_new_layout = before.may_use_new_layout
-        self.operator.may_use_blocks = before.may_use_blocks
+        self.operator.may_use_packed_format = before.may_use_packed_format
         self.operator.join_time_ms = before.join_time_ms
         self.hold(held_ms=self.held_ms, end_ms=self.end_ms)
 

@@ -6,8 +6,6 @@ are children of it. What a table or another operator emits gets a span `emit STE
 the trace of its record, or of the last record of its key since the last commit.
 
 An update does not link to all its records, because their number has no bound.
-
-A *segment* is a run of consecutive steps that is compiled into one generated function.
 """
 
 from __future__ import annotations
@@ -23,10 +21,10 @@ from opentelemetry.trace import Link, Span, SpanKind, StatusCode, Tracer
 
 from flowlog.streams.functions.signatures import Form
 from flowlog.streams.operators.rows import ROW_KEY, ROW_MESSAGE
-from flowlog.streams.progress.marks import HEADER
+from flowlog.streams.progress.watermarks import HEADER
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import SubTopology
 from flowlog.tracing import attributes, context_in, with_context
 
@@ -51,7 +49,7 @@ class TaskTraces:
     def __init__(self, tracer: Tracer, app: str, sub_topology: SubTopology) -> None:
         self._tracer = tracer
         self._app = app
-        self._with_marks = {
+        self._with_watermarks = {
             source.topic.name for source in sub_topology.entries if source.is_repartition
         }
         self._open: dict[Place, Span] = {}
@@ -70,7 +68,7 @@ class TaskTraces:
     def within(self, message: Any) -> Iterator[None]:
         """Make the span of a message the current one. The first time starts it."""
         topic, _, offset = place = _place_of(message)
-        if topic in self._with_marks and message.key() is None:
+        if topic in self._with_watermarks and message.key() is None:
             yield
             return
         if place not in self._open:
@@ -102,22 +100,22 @@ class TaskTraces:
             return with_context(headers)
         return with_context(headers, self.context_of(step, None, message))
 
-    # Segments
+    # Operator chains
 
-    def wrap_arguments(self, segment: Segment, arguments: dict[str, Any]) -> None:
+    def wrap_arguments(self, chain: OperatorChain, arguments: dict[str, Any]) -> None:
         """Replace what the generated code calls."""
         arguments["fail"] = partial(_fail, arguments["fail"])
-        for name, step in segment.functions.items():
+        for name, step in chain.functions.items():
             arguments[name] = self.around(step, arguments[name])
-        for name in segment.sinks:
+        for name in chain.sinks:
             arguments[name] = partial(_write, arguments[name])
-        for name, (step, _) in segment.stages.items():
+        for name, (step, _) in chain.stages.items():
             arguments[name] = partial(self._gather, step, arguments[name])
 
     def row_by_row(self, run: Run, origin: Node, *, reads_topic: bool) -> Run:
-        """Wrap a segment, so that it runs each row within its span.
+        """Wrap a chain, so that it runs each row within its span.
 
-        `origin`: the step whose rows the segment gets, unless it reads a topic.
+        `origin`: the step whose rows the chain gets, unless it reads a topic.
         """
         return (
             partial(self._run_messages, run)

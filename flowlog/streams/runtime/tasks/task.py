@@ -5,8 +5,7 @@ It knows nothing of Kafka: messages go in and rows for topics come out.
     add --> inputs --> process --> pipeline --> outputs
             buffers                the steps    rows for topics and changelogs
 
-`progress` keeps its event time, and writes *marks*: records in a repartition topic that tell the readers
-how far their writer is in that time.
+`progress` keeps its event time, and writes watermarks to its repartition topics.
 
 The worker drives a commit in three steps: `flush` produces output and changelog rows, the worker commits
 them with the offsets and the task's `position`, and `written` updates the stores. Until then the stores
@@ -16,8 +15,8 @@ Two things decide what a task may do next:
 
 - Its `state` says where it is: running, waiting for async calls, in a flush, suspended or closed.
   `steps/lifecycle.py` draws the transitions.
-- Its `shares` say what jobs, async steps and gathered views hold back: its input, its time, its commits
-  or its queries. `shares.py` has that interface.
+- Its `holds` say what jobs, async steps and gathered views hold back: its input, its time, its commits
+  or its queries. `holds.py` has that interface.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from functools import partial
 from typing import Any, Final
 
 from flowlog.streams.operators.gathering.inbox import turn_size
-from flowlog.streams.progress.joint_marks import JointMarks
+from flowlog.streams.progress.joint_watermarks import JointWatermarks
 from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
@@ -37,23 +36,23 @@ from flowlog.streams.refusals import kept_table_queried
 from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.steps.lifecycle import RUNNING, Lifecycle, TaskState
 from flowlog.streams.runtime.steps.pipeline import Pipeline
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.calls import acts_on_new_events
 from flowlog.streams.topology.analysis.progress import plan_progress
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import SubTopology, TaskId
 from flowlog.streams.topology.upkeep.row_paths import compile_rows
 
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .first_rows import FirstRows
+from .holds import JoinJobs, TaskHolds
 from .input_buffers import open_inputs
-from .key_times import KeyTimesShare
-from .shares import JoinJobs, Shares
-from .step_shares import step_shares
+from .key_times import KeyTimesHold
+from .step_holds import step_holds
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
@@ -67,7 +66,7 @@ class Task:
 
     def __init__(
         self,
-        around: Surroundings,
+        task_context: TaskContext,
         sub_topology: SubTopology,
         partition: int,
         *,
@@ -86,8 +85,8 @@ class Task:
             topics: the source topics assigned to this task.
             tasks: a live view of the worker's running tasks.
         """
-        topology = around.topology
-        wall_clock = around.wall_clock
+        topology = task_context.topology
+        wall_clock = task_context.wall_clock
         self.id = TaskId(sub_topology.number, partition)
         self.app = topology.app
         self.wall_clock = wall_clock
@@ -97,9 +96,9 @@ class Task:
         self.parts = [(topic, partition) for topic in topics]
         self.committed_offsets = dict(offsets)
         self.lifecycle = Lifecycle()
-        self.shares = Shares(self, join_jobs(self, position))
+        self.holds = TaskHolds(self, join_jobs(self, position))
         self.pipeline = Pipeline(
-            around,
+            task_context,
             sub_topology,
             partition,
             stores=self.stores,
@@ -118,12 +117,14 @@ class Task:
         self.committed_position = position
         self.record_count = 0
         self._topology = topology
-        self._topic_ids = around.topic_ids
-        self._wait_ms = round(around.timing.wait_s * 1000)
-        plan = plan_progress(topology, self.id, topics, around.partition_counts, around.timing)
-        upstream = Upstream(plan, position, around.commits)
+        self._topic_ids = task_context.topic_ids
+        self._wait_ms = round(task_context.timing.wait_s * 1000)
+        plan = plan_progress(
+            topology, self.id, topics, task_context.partition_counts, task_context.timing
+        )
+        upstream = Upstream(plan, position, task_context.commits)
         self.inputs = open_inputs(
-            around,
+            task_context,
             sub_topology,
             plan,
             upstream,
@@ -140,14 +141,14 @@ class Task:
             plan,
             position,
             upstream,
-            around.commits,
+            task_context.commits,
             buffers=self.inputs,
             steps=self.pipeline,
             output=self.outputs,
             next_offsets=self.next_offsets,
         )
-        if around.idle_clock_ms is not None:
-            self.progress.idleness.clock_ms = around.idle_clock_ms
+        if task_context.idle_clock_ms is not None:
+            self.progress.idleness.clock_ms = task_context.idle_clock_ms
         self.times = TimeChecks(self, topology.time_rules, tasks, position.first_times)
         """The checks for event times in a wrong unit, or too far ahead."""
         self.external_topics = [topic for topic in topics if topic not in plan.reads]
@@ -161,8 +162,10 @@ class Task:
         self._acts_on_new_events = bool(plan.reads) and acts_on_new_events(topology, sub_topology)
         self.pipeline.bind()
         per_key = [stage for stage in self.pipeline.operator_stages if stage.node.time.is_per_key]
-        self.key_times = KeyTimesShare(self, per_key, around.timing.arrival_s) if per_key else None
-        self.shares.start(step_shares(self, around))
+        self.key_times = (
+            KeyTimesHold(self, per_key, task_context.timing.arrival_s) if per_key else None
+        )
+        self.holds.start(step_holds(self, task_context))
         self._first_rows = FirstRows(self.pipeline)
         """The rows that its tables must get before any input, such as an overall count of 0."""
         self.wall_timers = WallTimers(
@@ -190,7 +193,7 @@ class Task:
         """Whether one of its tables can be queried. Raises StateError if a rebuild leaves it out."""
         if any(node.has_store and node.name == table for node in self._topology.off):
             raise kept_table_queried(table)
-        return self.is_loaded and self.shares.has_answer(table)
+        return self.is_loaded and self.holds.has_answer(table)
 
     def last_answer_of(self, table: str) -> StoreSnapshot | None:
         """A view's table as it was before a change that takes several commits; None at other times."""
@@ -202,7 +205,7 @@ class Task:
         """Buffer fetched messages, except those that it has received before."""
         if messages := self.progress.inputs[topic].only_new(messages):
             self._placement_check.sample(topic, self.partition, messages)
-            self.progress.add(topic, self.shares.receive(topic, messages), now_s)
+            self.progress.add(topic, self.holds.receive(topic, messages), now_s)
 
     def note_end(self, topic: str, end_offset: int) -> None:
         """Record that a topic is fetched to its current end offset, markers included."""
@@ -222,7 +225,7 @@ class Task:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
-        if not self.shares.takes_input:
+        if not self.holds.takes_input:
             return 0
         self.pipeline.writer.failures.end_replay()
         if fired := self.wall_timers.fire(limit):
@@ -236,7 +239,7 @@ class Task:
             self.pipeline.process_stages()
         elif count and len(self.inputs.topics) > 1 and not self.calls.stages:
             # Where the times of two topics alternate, a turn has a single message.
-            while count < limit and not self.shares.holds_input and not self.wall_timers.may_be_due:
+            while count < limit and not self.holds.holds_input and not self.wall_timers.may_be_due:
                 if not (more := self._take_turn(limit - count)):
                     break
                 count += more
@@ -272,7 +275,7 @@ class Task:
     def close_idle_windows(self, tables: Sequence[str]) -> None:
         """Move stream time to where the open windows of these tables are closed."""
         for step in self.sub_topology.stages:
-            if step.node.name in tables and not self.shares.held_times:
+            if step.node.name in tables and not self.holds.held_times:
                 time_ms = self.pipeline.held_until_ms(step.node)
                 if time_ms is not None and self.times.may_close(step.node, time_ms):
                     self._close_at(step.node, time_ms + (step.delay_ms or 0))
@@ -291,7 +294,7 @@ class Task:
         A version that is being built must not get ahead of the live one, whose times it takes over.
         """
         wait_ms = self._wait_ms if is_live else (self._wait_ms + 1) * BUILDING_WAITS
-        is_silent = is_live and self.progress.marks.is_idle
+        is_silent = is_live and self.progress.watermarks.is_idle
         self.progress.needs_commit |= self.pipeline.follow_step_times(wait_ms, is_silent=is_silent)
 
     # Commit
@@ -303,8 +306,8 @@ class Task:
 
     @property
     def can_commit(self) -> bool:
-        """Whether there is anything to commit, and neither async calls nor a share put that off."""
-        return self.is_dirty and not (self.state.is_waiting or self.shares.defers_commit)
+        """Whether there is anything to commit, and neither async calls nor a hold put that off."""
+        return self.is_dirty and not (self.state.is_waiting or self.holds.defers_commit)
 
     @property
     def needs_partition_counts(self) -> bool:
@@ -317,17 +320,17 @@ class Task:
     @property
     def awaits_commit(self) -> bool:
         """Whether it has work that goes on after a commit, and no sooner."""
-        shares = self.shares
-        if self.state.owes_commit and not shares.holds_commit:
+        holds = self.holds
+        if self.state.owes_commit and not holds.holds_commit:
             return True
-        return shares.awaits_commit and not shares.holds_input
+        return holds.awaits_commit and not holds.holds_input
 
     @property
     def _owes_first_rows(self) -> bool:
         if not self._first_rows:
             return False
         # No answer of a gathered view may lack them. Its first commit comes before any job's step.
-        return self.pipeline.may_run if self.pipeline.views else not self.shares.holds_input
+        return self.pipeline.may_run if self.pipeline.views else not self.holds.holds_input
 
     @property
     def is_at_commit(self) -> bool:
@@ -337,10 +340,10 @@ class Task:
     @property
     def has_committed_all(self) -> bool:
         """Whether it `is_at_commit`, and neither a call nor a job owes it records."""
-        return self.is_at_commit and not self.shares.owes_records
+        return self.is_at_commit and not self.holds.owes_records
 
-    def flush(self, joint_marks: JointMarks | None = None) -> bool:
-        """Encode what changed: changelog rows, updates and marks of time go to the outputs.
+    def flush(self, joint_watermarks: JointWatermarks | None = None) -> bool:
+        """Encode what changed: changelog rows, updates and watermarks go to the outputs.
 
         Returns False if it has to wait for async calls; call it again when they have ended.
         Commit the task at once if it returns True.
@@ -349,7 +352,7 @@ class Task:
         if not has_waited:
             self.lifecycle.begin_flush()
         try:
-            is_complete = self._flush(joint_marks, has_waited=has_waited)
+            is_complete = self._flush(joint_watermarks, has_waited=has_waited)
         except BaseException:  # `app.test()` goes on behind a record that has failed.
             self.lifecycle.end_flush()
             if has_waited:
@@ -359,7 +362,7 @@ class Task:
             self.lifecycle.end_flush()
         return is_complete
 
-    def _flush(self, joint_marks: JointMarks | None, *, has_waited: bool) -> bool:
+    def _flush(self, joint_watermarks: JointWatermarks | None, *, has_waited: bool) -> bool:
         for name, merged in self._merged.items():
             before = self.next_offsets.get(name, 0)  # It may count markers at the end.
             self.next_offsets[name] = max(before, merged.next_offset)
@@ -367,9 +370,9 @@ class Task:
             self._first_rows.add()
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
-        self.shares.flush()
-        self.outputs.end_parcel()
-        self.progress.write_marks(joint_marks)
+        self.holds.flush()
+        self.outputs.end_commit_batch()
+        self.progress.write_watermarks(joint_watermarks)
         return True
 
     def _inputs_read(self) -> dict[str, tuple[str, int]]:
@@ -396,13 +399,15 @@ class Task:
             owner=owner,
             producer=producer,
             member=member,
-            reads_joint_marks=self._has_repartitions,
+            reads_joint_watermarks=self._has_repartitions,
             passes_origins=any(node.events for node in self.sub_topology.stores),
             acts_on_new_events=self._acts_on_new_events,
-            channels=tuple(self.outputs.parcels.channels) if self.outputs.parcels else (),
+            exchanges=tuple(self.outputs.commit_batches.exchanges)
+            if self.outputs.commit_batches
+            else (),
             **self.pipeline.step_times.position_fields(),
             **self.progress.position_fields(),
-            **self.shares.position_fields(),
+            **self.holds.position_fields(),
         )
         return self._stamp.apply(position)
 
@@ -411,7 +416,7 @@ class Task:
         self.pipeline.written(self._inputs_read(), self._stamp.number)
         self.committed_position = position  # First, because queries read the offsets first.
         self.committed_offsets = dict(self.next_offsets)
-        self.shares.written()
+        self.holds.written()
         self._stamp.number += 1
         self.progress.written(position, now_s)
         self.is_loaded = self.is_loaded or not self.inputs.is_loading
@@ -419,7 +424,7 @@ class Task:
     def announce(self) -> None:
         """Force a commit even without input, to publish the task's owner and producer."""
         self.progress.needs_commit = True
-        self.progress.defer_marks()
+        self.progress.defer_watermarks()
 
     # Rebalances
 
@@ -448,8 +453,8 @@ class Task:
         self, table: StoreNode, steps: Collection[Node]
     ) -> Callable[[Sequence[Any]], None]:
         """The function that hands updates of a table to some of the steps after it."""
-        segment = compile_rows(self.sub_topology, table, steps)
-        return self.pipeline.bind_replay(segment, table, "")
+        chain = compile_rows(self.sub_topology, table, steps)
+        return self.pipeline.bind_replay(chain, table, "")
 
     def expects_records(self) -> bool:
         """Whether in-flight records may still need the current rows of this task's tables."""
@@ -457,21 +462,21 @@ class Task:
 
     def time_before_loop(self, step: Node) -> int:
         """The time that a step's records have reached, if the task's time waits for its results."""
-        return self.progress.marks.time_before_loop(step)
+        return self.progress.watermarks.time_before_loop(step)
 
     def why_late(self, time_ms: int) -> Lateness:
         """The likely reason why a record with this time is late."""
         return self.progress.hindrances.why_late(time_ms)
 
-    def time_arguments(self, segment: Segment, topic: str) -> dict[str, Any]:
+    def time_arguments(self, chain: OperatorChain, topic: str) -> dict[str, Any]:
         """What generated code needs to keep and check time. `topic`: its input; "" after a stage."""
         arguments: dict[str, Any] = self.progress.time_functions(topic)
         arguments["set_aside"] = self.times.set_aside
         arguments["version"] = lambda: (self.stream_time_ms, self._stamp.number)
-        for parameter, written in segment.clocks.items():
-            arguments[parameter] = self.progress.marks.sent[written.name]
-        for parameter, owner in segment.aheads.items():
+        for parameter, written in chain.clocks.items():
+            arguments[parameter] = self.progress.watermarks.sent[written.name]
+        for parameter, owner in chain.aheads.items():
             arguments[parameter] = self.times.ahead_check(owner)
-        for parameter, step in segment.units.items():
+        for parameter, step in chain.units.items():
             arguments[parameter] = self.times.unit_check(step)
         return arguments

@@ -20,7 +20,7 @@ from flowlog.streams.ports import Committed, TopicPart
 from flowlog.streams.runtime.restoring.follower import StoreToRestore
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer
 from flowlog.streams.runtime.steps.rewrite import Rewrite
-from flowlog.streams.runtime.steps.surroundings import Surroundings
+from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.state.indexing import attach_indexes
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
@@ -30,7 +30,7 @@ from flowlog.streams.topology.topology import TaskId
 from flowlog.streams.topology.upkeep.indexers import indexers_of
 
 from .copartitioning import PlacementCheck
-from .shares import JoinJobs
+from .holds import JoinJobs
 from .state_check import Start, StateCheck
 from .task import Task
 
@@ -70,7 +70,7 @@ class TaskSet:
 
     def __init__(
         self,
-        around: Surroundings,
+        task_context: TaskContext,
         open_store: OpenStore,
         restorer: Restorer,
         check: StateCheck,
@@ -79,7 +79,7 @@ class TaskSet:
         reads_from_start: bool = True,
     ) -> None:
         """`reads_from_start`: whether topics without a committed offset are read from the first."""
-        self._around = around
+        self._task_context = task_context
         self._check = check
         self._join_jobs = join_jobs
         self._reads_from_start = reads_from_start
@@ -91,9 +91,9 @@ class TaskSet:
         )
         """Whether a worker has committed these topics of a task, which had no commit at its start."""
         self.running: dict[TaskId, Task] = {}
-        self.counters = around.counters
-        self._topology = around.topology
-        self._placement_check = PlacementCheck(around.topology, around.partition_counts)
+        self.counters = task_context.counters
+        self._topology = task_context.topology
+        self._placement_check = PlacementCheck(task_context.topology, task_context.partition_counts)
         self._open_store = open_store
         self._restorer = restorer
         self._ids: dict[TopicPart, TaskId] = {}
@@ -204,7 +204,7 @@ class TaskSet:
         counts = (
             len(self._topology.sub_topologies[task_id.sub_topology].stores) for task_id in tasks
         )
-        self._around.memory.store_count = max(1, sum(counts))
+        self._task_context.memory.store_count = max(1, sum(counts))
 
     def suspend(self) -> None:
         """Suspend all tasks; they must have no uncommitted work."""
@@ -252,7 +252,7 @@ class TaskSet:
                     task.committed_position,
                     moved=frozenset(),
                     tables={},
-                    walks=task.committed_position.walks,
+                    scans=task.committed_position.scans,
                 ),
             )
 
@@ -289,19 +289,19 @@ class TaskSet:
         return ready
 
     def _begin_rewrites(self, job: RestoreJob) -> None:
-        around = self._around
+        task_context = self._task_context
         partition = job.task_id.partition
-        if around.has_transactions:
+        if task_context.has_transactions:
             for restored in job.stores:
-                around.rewrites.pop((restored.node.name, partition), None)
+                task_context.rewrites.pop((restored.node.name, partition), None)
                 if restored.store.position().changelog_id:
                     start_offset = job.start_offsets.get(restored.changelog, 0)
-                    around.rewrites[restored.node.name, partition] = Rewrite(
+                    task_context.rewrites[restored.node.name, partition] = Rewrite(
                         restored.store,
                         restored.node.layout,
                         partition,
                         start_offset,
-                        around.wall_clock(),
+                        task_context.wall_clock(),
                     )
 
     def _start(self, task_id: TaskId, parts: Sequence[Committed]) -> RestoreJob | None:
@@ -310,7 +310,7 @@ class TaskSet:
         positions = self._check.positions(parts)
         suspended = self._suspended.pop(task_id, None)
         if suspended is not None:
-            # A walk over stored rows commits without moving the offsets.
+            # A scan of stored rows commits without moving the offsets.
             number = suspended.committed_position.commit_number
             is_latest = all(position.commit_number <= number for position in positions.values())
             if is_latest and suspended.committed_offsets == offsets:
@@ -360,7 +360,7 @@ class TaskSet:
 
     def _run(self, task_id: TaskId, start: Start) -> Task:
         """Check that offsets and state belong together, and run the task."""
-        start = self._check.with_walks(task_id, start)
+        start = self._check.with_scans(task_id, start)
         self._check.check(task_id, start)
         if self._reads_from_start:  # so that a first commit can publish the task's owner
             for topic in start.topics:
@@ -375,10 +375,10 @@ class TaskSet:
             position = TaskPosition(max(times, default=-1))
         unread = [topic for topic in start.moved if not start.offsets.get(topic)]
         position = structs.replace(
-            position, loading=(*position.loading, *unread), walks=start.walks
+            position, loading=(*position.loading, *unread), scans=start.scans
         )
         task = Task(
-            self._around,
+            self._task_context,
             self._topology.sub_topologies[task_id.sub_topology],
             task_id.partition,
             stores=start.stores,

@@ -1,4 +1,4 @@
-"""Generates Python code that fuses consecutive steps into one function, a *segment*.
+"""Generates Python code that fuses consecutive steps into one function, an operator chain.
 
 That is a loop over a batch of records, with the calls of the user's functions in its body.
 
@@ -8,8 +8,6 @@ through.
 
 Each kind of step without a store has its own lines here, so only this file asks for a step's class.
 All operators share theirs.
-
-A *block* is a partial aggregate that crosses a repartition topic in place of many records.
 """
 
 from __future__ import annotations
@@ -23,9 +21,9 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.signatures import Form
-from flowlog.streams.operators.blocks import is_block
 from flowlog.streams.operators.event_sourcing.command_records import CAUSE, is_replayed
-from flowlog.streams.progress.marks import with_time
+from flowlog.streams.operators.partial_aggregates import is_partial_aggregate
+from flowlog.streams.progress.watermarks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.arrays import with_arrays_as_lists
 from flowlog.streams.serdes.copying import copy_value
@@ -77,7 +75,7 @@ from flowlog.streams.topology.graph.walks import (
     has_state,
     leads_to_state,
 )
-from flowlog.streams.topology.segment import UNREAD, InputNames, Segment
+from flowlog.streams.topology.operator_chain import UNREAD, InputNames, OperatorChain
 from flowlog.streams.windows.kinds import HoppingWindow
 
 from .time_code import TimeWriter
@@ -103,7 +101,7 @@ _FAIL_WITH_ROW: Final = "fail(error, message, (key, value, time))"
 
 
 class Fuser(TimeWriter):
-    """The code generator for one segment: consecutive steps that are fused into one function."""
+    """The code generator for one operator chain: consecutive steps that are fused into one function."""
 
     skips_old_events = True
     """Whether an aggregate's replayed events go only to the branches with state."""
@@ -113,18 +111,18 @@ class Fuser(TimeWriter):
         name: str,
         repartitions: Repartitions,
         *,
-        has_marks: bool = False,
+        has_watermarks: bool = False,
         shares_time: bool = False,
     ) -> None:
         """Start with no code.
 
         Args:
-            has_marks: among the task's inputs are repartition topics, whose marks move its time.
-            shares_time: see `SubTopology.shares_time`; `has_marks` implies it.
+            has_watermarks: among the task's inputs are repartition topics, whose watermarks move its time.
+            shares_time: see `SubTopology.shares_time`; `has_watermarks` implies it.
         """
         super().__init__(name, _GLOBALS)
-        self._has_marks = has_marks
-        self._shares_time = shares_time or has_marks
+        self._has_watermarks = has_watermarks
+        self._shares_time = shares_time or has_watermarks
         self._repartitions = repartitions
         self._buffered: set[str | None] = set()
         """The variables whose values an aggregate has buffered, to read them after the batch."""
@@ -144,12 +142,12 @@ class Fuser(TimeWriter):
         is_repartition: bool = False,
         moves_time: bool = True,
         route: str = "",
-    ) -> Segment:
+    ) -> OperatorChain:
         """`run(messages, stream_time) -> stream_time` over messages of one partition.
 
-        `is_repartition`: among the messages are time marks, which have no key.
+        `is_repartition`: among the messages are watermarks, which have no key.
         `moves_time`: whether its timestamps move stream time.
-        `route`: the messages are those of this routed topic's `RoutedInput`, with its marks.
+        `route`: the messages are those of this routed topic's `RoutedInput`, with its watermarks.
         """
         has_own_clock = self._shares_time and moves_time and not (is_repartition or route)
         topic = source.topic
@@ -183,7 +181,7 @@ class Fuser(TimeWriter):
         else:
             has_deletes = is_repartition and sends_deletes(source)
             if is_repartition:
-                self._block(source, cursor, moved, has_times=has_times)
+                self._partial_aggregate(source, cursor, moved, has_times=has_times)
             if has_deletes:
                 self._constants["is_delete"] = is_delete
             self._open("if raw is None" + " and not is_delete(message)" * has_deletes + ":")
@@ -233,13 +231,13 @@ class Fuser(TimeWriter):
         self._end_of_run()
         return self._finish()
 
-    def fuse_stage(self, node: Node) -> Segment:
+    def fuse_stage(self, node: Node) -> OperatorChain:
         """The code that runs on whatever a step that gathers emits."""
         if isinstance(node, OperatorNode) and not node.emits_results:
             return self.fuse_updates(node)
         return self.fuse_results(node)
 
-    def fuse_updates(self, table: OperatorNode) -> Segment:
+    def fuse_updates(self, table: OperatorNode) -> OperatorChain:
         """`run(updates, stream_time)` over what a table emits."""
         self._step = table
         self._fail = _FAIL_WITH_ROW
@@ -279,12 +277,12 @@ class Fuser(TimeWriter):
         self._end_of_run()
         return self._finish()
 
-    def fuse_results(self, node: Node) -> Segment:
+    def fuse_results(self, node: Node) -> OperatorChain:
         """`run(rows, stream_time)` over the results of a step that gathers."""
         self._step = node
         self._fail = _FAIL_WITH_ROW
         self._late_at = "late_at"
-        self._joined_at = "min(late_at, stream_time)" if self._has_marks else "late_at"
+        self._joined_at = "min(late_at, stream_time)" if self._has_watermarks else "late_at"
         self._open("def run(rows, stream_time):")
         self._loop("for key, value, time, message, late_at, headers in rows:")
         self._open("try:")
@@ -299,23 +297,27 @@ class Fuser(TimeWriter):
         self._end_of_run()
         return self._finish()
 
-    def _block(
+    def _partial_aggregate(
         self, source: SourceNode, cursor: Cursor, clock: str | None, *, has_times: bool
     ) -> None:
-        """A block goes straight to its table. Its writer has made sure that it is not too far ahead.
+        """A partial aggregate goes straight to its table. Its writer has checked it is not too far ahead.
 
-        Any other step that reads the topic is newer than the block, and needs only later records.
+        Any other step that reads the topic is newer than it, and needs only later records.
         """
         stores = (child.store for child in source.children)
-        table = next((store for store in stores if store and store.block_reader), None)
+        table = next((store for store in stores if store and store.partial_aggregate_reader), None)
         if table is None:
             return
-        self._open(f"if not raw and {self._constant('is_block', is_block)}(message):")
+        self._open(
+            f"if not raw and {self._constant('is_partial_aggregate', is_partial_aggregate)}(message):"
+        )
         if clock:
             self._line(f"if leads: {clock} = max({clock}, message.timestamp()[1])")
         late_at = "time_in(message.headers(), stream_time)[0]" if has_times else "stream_time"
-        self._open(f"for block, time in {self._constant('rows', table.block_reader)}(message):")
-        self._line(f"{self._stage(table)}((key, block, time, message, {late_at}))")
+        self._open(
+            f"for aggregate, time in {self._constant('rows', table.partial_aggregate_reader)}(message):"
+        )
+        self._line(f"{self._stage(table)}((key, aggregate, time, message, {late_at}))")
         self._close()
         self._line("continue")
         self._close()
@@ -747,7 +749,7 @@ class Fuser(TimeWriter):
         readers = [child for child in node.children if leads_to_state(child)]
         self._unless_ahead(cursor, readers)
         verdicts = [cursor.is_ahead]
-        if not self._has_marks:
+        if not self._has_watermarks:
             sent = self._clock_of(carrier_of(topic))
             is_ahead = self._move(sent, cursor, carrier_of(topic).name)
             if not self._has_rows:
@@ -761,8 +763,11 @@ class Fuser(TimeWriter):
         if grace_ms is not None and output_delay_ms(node, self._repartitions) is None:
             headers = self._name_for("headers")
             self._line(f"{headers} = {cursor.headers}")
-            grace = str(grace_ms) if self._has_marks else f"{sent.removeprefix('sent_')}.grace_ms"
-            if self._shares_time and not self._has_marks:  # Another stream may have sent that time.
+            grace = (
+                str(grace_ms) if self._has_watermarks else f"{sent.removeprefix('sent_')}.grace_ms"
+            )
+            # Another stream may have sent that time.
+            if self._shares_time and not self._has_watermarks:
                 self._open(
                     f"if {sent} - {cursor.time} > {grace} < {self._late_at} - {cursor.time}:"
                 )

@@ -11,7 +11,7 @@ from keyword import iskeyword
 from operator import attrgetter
 from typing import Any
 
-from flowlog.streams.progress.marks import AHEAD_HEADER
+from flowlog.streams.progress.watermarks import AHEAD_HEADER
 from flowlog.streams.topology.analysis.delays import (
     awaited_backdating_ms,
     gets_ahead,
@@ -22,7 +22,7 @@ from flowlog.streams.topology.analysis.delays import (
 )
 from flowlog.streams.topology.graph.nodes import Node, SourceNode, TableSourceNode
 from flowlog.streams.topology.graph.time_readers import before_all_records, declared_ts
-from flowlog.streams.topology.segment import Gate
+from flowlog.streams.topology.operator_chain import Gate
 
 from .writer import CodeWriter, Cursor
 

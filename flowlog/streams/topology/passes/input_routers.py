@@ -27,8 +27,8 @@ from flowlog.streams.topology.graph.names import routed_topic
 from flowlog.streams.topology.graph.nodes import RouterNode
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.graph.walks import steps_from
+from flowlog.streams.topology.operator_chain import UNREAD, OperatorChain
 from flowlog.streams.topology.placement import Placement
-from flowlog.streams.topology.segment import UNREAD, Segment
 from flowlog.streams.topology.topology import (
     REPARTITION_CONFIG,
     InternalTopic,
@@ -114,23 +114,23 @@ def _check_partitioners(app: str, part: SubTopology, placement: Placement) -> No
 def _behind_routers(
     part: SubTopology, routes: dict[str, str], *, keeps_delays: bool
 ) -> SubTopology:
-    """Its code is generated again, because marks now move its time."""
+    """Its code is generated again, because watermarks now move its time."""
     written = part.destinations
     sources = []
     for source in part.sources:
         topic = source.topic
         if not source.is_repartition:
             name = routes.get(topic.name, "")
-            fuser = Fuser(topic.name, written, has_marks=True)
-            segment = fuser.fuse_source(source.node, moves_time=source.moves_time, route=name)
-            source = replace(source, segment=segment)
+            fuser = Fuser(topic.name, written, has_watermarks=True)
+            chain = fuser.fuse_source(source.node, moves_time=source.moves_time, route=name)
+            source = replace(source, chain=chain)
             if name:
                 route = Topic[Any, Any](
                     name, key_serde=topic.key_serde, value_serde=topic.value_serde
                 )
                 source = replace(source, is_repartition=True, route=route)
         sources.append(source)
-    stages = tuple(compile_stage(stage.node, written, has_marks=True) for stage in part.stages)
+    stages = tuple(compile_stage(stage.node, written, has_watermarks=True) for stage in part.stages)
     if keeps_delays:
         pairs = zip(stages, part.stages, strict=True)
         stages = tuple(replace(stage, delay_ms=before.delay_ms) for stage, before in pairs)
@@ -150,15 +150,15 @@ def _router(topology: Topology, source: Source, placement: Placement, number: in
     route = Topic[Any, Any](routed_topic(topology.app, name), key_serde=BYTES, value_serde=BYTES)
     if name in placement.by_crc32:
         route.partitioner = lambda key, _, count: partition_by_crc32(key, count)
-    segment = _RouterFuser(f"router of {name}", {}).fuse(node, route)
+    chain = _RouterFuser(f"router of {name}", {}).fuse(node, route)
     written = Repartition(route, None, None, node, is_awaited(source.node), frozenset())
-    return SubTopology(number, (Source(node, segment, is_repartition=False),), (), (written,))
+    return SubTopology(number, (Source(node, chain, is_repartition=False),), (), (written,))
 
 
 class _RouterFuser(Fuser):
     """The code generator for a router."""
 
-    def fuse(self, node: RouterNode, route: Topic[Any, Any]) -> Segment:
+    def fuse(self, node: RouterNode, route: Topic[Any, Any]) -> OperatorChain:
         self._step = node
         self._input = UNREAD
         self._open("def run(messages, stream_time):")

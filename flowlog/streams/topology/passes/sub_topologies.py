@@ -21,7 +21,7 @@ from flowlog.streams.topology.code.stages import compile_stage, joins_own_table,
 from flowlog.streams.topology.graph.nodes import (
     Node,
 )
-from flowlog.streams.topology.graph.topics import Channel, TopicPattern, carrier_of
+from flowlog.streams.topology.graph.topics import Exchange, TopicPattern, carrier_of
 from flowlog.streams.topology.graph.walks import (
     steps_in_task,
     with_side_stores,
@@ -35,7 +35,7 @@ from flowlog.streams.topology.topology import (
 )
 
 from .compilation import Compilation, Root
-from .gathering import gather_source, with_held_rows
+from .gathering import gather_source, with_staged_rows
 from .passing_rows import unreported_stores
 from .steps import check_unique
 
@@ -66,10 +66,10 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
     roots = app.parts[number]
     readers = app.readers
     repartitions = app.written_behind(roots[0])
-    is_views_task = isinstance(roots[0].topic, Channel)
+    is_views_task = isinstance(roots[0].topic, Exchange)
     steps = app.steps_behind(roots)
     if is_views_task:
-        steps = list(with_held_rows(steps))
+        steps = list(with_staged_rows(steps))
     steps += dict.fromkeys(history for step in steps if (history := step.history_read))
     # Steps fail while they are flushed, so the stores of their failures come last.
     steps += list(unreported_stores(steps))
@@ -78,11 +78,13 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
     moves_time = {
         root: _moves_time(readers.get(root, root), has_streams=has_streams) for root in roots
     }
-    has_marks = any(root in readers for root in roots)
+    has_watermarks = any(root in readers for root in roots)
     is_shared = shares_time([(root in readers, moves_time[root]) for root in roots])
 
     def source(root: Root) -> Source:
-        fuser = Fuser(root.topic.name, repartitions, has_marks=has_marks, shares_time=is_shared)
+        fuser = Fuser(
+            root.topic.name, repartitions, has_watermarks=has_watermarks, shares_time=is_shared
+        )
         behind = steps_in_task(root, repartitions)
         return Source(
             root,
@@ -97,7 +99,7 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
         number,
         tuple(map(source, roots)),
         stages=tuple(
-            compile_stage(step, repartitions, has_marks=has_marks, shares_time=is_shared)
+            compile_stage(step, repartitions, has_watermarks=has_watermarks, shares_time=is_shared)
             for step in with_side_stores(steps)
             if step.buffers
         ),
@@ -108,13 +110,13 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
 
 
 def _behind_inbox(part: SubTopology) -> SubTopology:
-    """The views' task reads the gather topic, and what it has as its sources are channels."""
+    """The views' task reads the gather topic, and what it has as its sources are exchanges."""
     root, inbox = gather_source([source.node for source in part.sources])
-    segment = Fuser(root.topic.name, {}, has_marks=True).fuse_source(root, is_repartition=True)
+    chain = Fuser(root.topic.name, {}, has_watermarks=True).fuse_source(root, is_repartition=True)
     return replace(
         part,
-        sources=(Source(root, segment, is_repartition=True),),
-        channels=part.sources,
+        sources=(Source(root, chain, is_repartition=True),),
+        exchanges=part.sources,
         stages=(Stage(inbox, None), *part.stages),
     )
 
@@ -143,5 +145,5 @@ def _written(node: Node, repartitions: Repartitions) -> Repartition:
         node,
         is_awaited=is_awaited(node),
         holders=frozenset(holders(node, repartitions)),
-        channel=topic if isinstance(topic, Channel) else None,
+        exchange=topic if isinstance(topic, Exchange) else None,
     )

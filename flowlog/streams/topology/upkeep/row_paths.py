@@ -13,19 +13,21 @@ from zlib import crc32
 from flowlog.streams.topology.code.fuse import Fuser
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.graph.type_forms import TypeForm
-from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 
-def compile_rows(sub_topology: SubTopology, table: StoreNode, steps: Collection[Node]) -> Segment:
+def compile_rows(
+    sub_topology: SubTopology, table: StoreNode, steps: Collection[Node]
+) -> OperatorChain:
     """The code that carries updates of a table to these of its children, and to no others."""
     own = table.as_updates()
     own.children = [child for child in table.children if child in steps]
-    has_marks = any(source.is_repartition for source in sub_topology.sources)
+    has_watermarks = any(source.is_repartition for source in sub_topology.sources)
     repartitions = sub_topology.destinations
     name = f"rows of {table.name} for {', '.join(child.name for child in own.children)}"
     return Fuser(
-        name, repartitions, has_marks=has_marks, shares_time=sub_topology.shares_time
+        name, repartitions, has_watermarks=has_watermarks, shares_time=sub_topology.shares_time
     ).fuse_updates(own)
 
 
@@ -82,8 +84,8 @@ def backfilled_steps(table: StoreNode) -> list[Node]:
     ]
 
 
-def has_walks(sub_topology: SubTopology) -> bool:
-    """Whether its code may make a task walk over stored rows at its start."""
+def has_scans(sub_topology: SubTopology) -> bool:
+    """Whether its code may make a task scan stored rows at its start."""
     return any(node.migrations or backfilled_steps(node) for node in sub_topology.stores)
 
 

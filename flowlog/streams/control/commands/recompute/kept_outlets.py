@@ -185,7 +185,7 @@ def _busy_topics(
     busy = {
         topic
         for (topic, _), position in positions.items()
-        if position.due or position.backfills or position.walks or position.loading or position.held or position.routed
+        if position.due or position.backfills or position.scans or position.loading or position.held or position.routed
         or position.settled or not all(position.histories.values())
     }  # fmt: skip
     between = {topic.name for topic in topology.internal_topics if topic.kind == "repartition"}
@@ -198,7 +198,7 @@ def _busy_topics(
             is_own = part.topic in topology.own_topics()
             if any(
                 message.key() is not None or not is_own for message in records
-            ):  # A mark has no key.
+            ):  # A watermark has no key.
                 busy.add(part.topic)
     return busy
 

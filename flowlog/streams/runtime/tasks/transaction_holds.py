@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from flowlog.base.text_values import listed
+from flowlog.streams.operators.gathering.commit_batches import InputOffset
 from flowlog.streams.operators.gathering.frontiers import Frontiers
 from flowlog.streams.operators.gathering.inbox import Inbox
-from flowlog.streams.operators.gathering.parcels import InputOffset
 from flowlog.streams.runtime.steps.transaction_input import TransactionInput
 from flowlog.streams.stored.positions import NO_WAITS, TaskPosition, TransactionWaits
 from flowlog.streams.topology.topology import Topology, TransactionPlan
 
-from .shares import Share
+from .holds import TaskHold
 
 if TYPE_CHECKING:
     from .task import Task
@@ -24,8 +24,8 @@ STALLED_S: Final = 10.0
 """A source is named once the views have waited for so long without coming any further."""
 
 
-class SourceShare(Share):
-    """The share of a task that sends a source's rows to the views. It holds nothing back."""
+class SourceHold(TaskHold):
+    """The hold of a task that sends a source's rows to the views. It holds nothing back."""
 
     def __init__(self, task: Task, plan: TransactionPlan, *, is_on: bool) -> None:
         super().__init__(task)
@@ -41,30 +41,34 @@ class SourceShare(Share):
         """Send positions and offsets from now on."""
         task = self.task
         pipeline = self.task.pipeline
-        assert task.outputs.parcels is not None, "it writes channels"
+        assert task.outputs.commit_batches is not None, "it writes exchanges"
         self._is_on = task.progress.needs_commit = True
         for topic, way in self._ways.items():
-            task.outputs.parcels.sources |= dict.fromkeys(way.channels, (topic, task.partition))
+            task.outputs.commit_batches.sources |= dict.fromkeys(
+                way.exchanges, (topic, task.partition)
+            )
             tables = [stage for stage in pipeline.operator_stages if stage.node in way.tables]
             pipeline.transactions[topic] = TransactionInput(
-                task.outputs, way.channels, tables, lambda stage: pipeline.time_of(stage.node)
+                task.outputs, way.exchanges, tables, lambda stage: pipeline.time_of(stage.node)
             )
 
     def flush(self) -> None:
         task = self.task
-        if not self._is_on or task.progress.defers_marks:  # See `defer_marks`; a commit follows.
+        if (
+            not self._is_on or task.progress.defers_watermarks
+        ):  # See `defer_watermarks`; a commit follows.
             return
         offsets = tuple(
             InputOffset(topic, task.partition, task.next_offsets.get(topic, 0))
             for topic in self._ways
         )
         if offsets != self._sent:
-            assert task.outputs.parcels is not None, "it writes channels"
-            task.outputs.parcels.offsets = self._sent = offsets
+            assert task.outputs.commit_batches is not None, "it writes exchanges"
+            task.outputs.commit_batches.offsets = self._sent = offsets
 
 
-class WaitingShare(Share):
-    """The share of the views' task. It holds the rows and the queries of incomplete views, and a handover.
+class WaitingHold(TaskHold):
+    """The hold of the views' task. It holds the rows and the queries of incomplete views, and a handover.
 
     frontiers: None while no view waits for transactions.
     streams: the views that only add rows, and so have none to hold.
@@ -89,7 +93,7 @@ class WaitingShare(Share):
     def start(self) -> None:
         if isinstance(inbox := self.task.pipeline.operator_stages[0].operator, Inbox):
             self._inbox = inbox  # A rebuild may leave it out.
-            inbox.waiting.follow(dict.fromkeys(self._channels()))
+            inbox.waiting.follow(dict.fromkeys(self._exchanges()))
         if self._is_on:
             self.turn_on()
 
@@ -102,14 +106,14 @@ class WaitingShare(Share):
         left_out = {step.public_name for step in self._topology.off if step.has_store}
         views = {view: sources for view, sources in plan.views.items() if view not in left_out}
         waiting = self._inbox.waiting
-        names = self._channels()
+        names = self._exchanges()
         waiting.follow(
-            {name: view if (view := plan.channels.get(name)) in views else None for name in names}
+            {name: view if (view := plan.exchanges.get(name)) in views else None for name in names}
         )
         waiting.keep_cuts(views)
         self.frontiers = Frontiers(views, waiting)
         assert task.pipeline.views is not None, "it is the views' task"
-        tables = [view for view in views if task.pipeline.views.held_rows_of(view) is not None]
+        tables = [view for view in views if task.pipeline.views.staged_rows_of(view) is not None]
         self.streams = views.keys() - tables
         task.pipeline.views.is_incomplete = self._is_incomplete
         task.pipeline.views.unanswered = frozenset(
@@ -118,8 +122,8 @@ class WaitingShare(Share):
             if not (waiting.cut_of(view).has_begun or next(task.stores[view].scan(b"", None), None))
         )
 
-    def _channels(self) -> list[str]:
-        return [source.topic.name for source in self.task.sub_topology.channels]
+    def _exchanges(self) -> list[str]:
+        return [source.topic.name for source in self.task.sub_topology.exchanges]
 
     def _is_incomplete(self, view: str) -> bool:
         frontiers = self.frontiers
@@ -144,7 +148,7 @@ class WaitingShare(Share):
     def advance(self, now_s: float) -> None:
         """Move the bounds as far as the frontiers allow."""
         assert self.frontiers is not None
-        names = self.task.shares.filling_stores()
+        names = self.task.holds.filling_stores()
         stores = self.task.sub_topology.stores
         self.frontiers.advance(now_s, {node.public_name for node in stores if node.name in names})
         self.exempt = ()
@@ -166,7 +170,7 @@ class WaitingShare(Share):
     def hold_handover(self, holds: bool) -> None:
         if holds != self.holds_handover:
             self.holds_handover = holds
-            self.task.shares.refresh()
+            self.task.holds.refresh()
 
     def note_waits(self, now_s: float) -> None:
         """Update `wait`."""
