@@ -22,7 +22,7 @@ import sys
 from functools import partial
 from multiprocessing import get_context
 
-from flowlog.streams.operators import blocks
+from flowlog.streams.operators import partial_aggregates
 from flowlog.streams.runtime.steps import batch_ways
 from tests.streams.accepted_apps import accepted_app
 from tests.streams.simulation import calls, cuts, lagging, orders
@@ -49,7 +49,8 @@ def best_seed(name, seed_count):
 
 
 def combine_small_batches():
-    batch_ways.COLUMN_ROWS_MIN, blocks.SENT_SHARE_MAX = 2, 1
+    batch_ways.COLUMN_ROWS_MIN = 2
+    partial_aggregates.SENT_SHARE_MAX = 1
 
 
 if __name__ == "__main__":
