@@ -96,3 +96,8 @@ def test_a_frozen_worker_goes_on_if_its_successor_has_died_within_a_commit():
 @pytest.mark.thorough
 def test_time_does_not_pass_a_silent_partition_while_its_producer_connects_again():
     assert not lagging.problem(1868)
+
+
+@pytest.mark.parametrize("seed", [91, 139])
+def test_a_keys_time_waits_for_its_earlier_records_that_come_by_other_ways(seed):
+    assert not lagging.problem(seed)
