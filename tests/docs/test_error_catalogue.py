@@ -18,6 +18,7 @@ PASSED_ON = {
     "code_of(error)",
     "error.name.upper()",
     "fields.get('code')",
+    "_CODES.get(name, name)",
     "code",
 }
 """Expressions whose code was made elsewhere: by another error, or by Kafka."""
