@@ -9,10 +9,13 @@ import msgspec
 import pytest
 
 import flowlog as fl
-from flowlog.streams.log_positions import parse_position, position_headers
-from flowlog.streams.operators.gathering.frontiers import Frontiers
+from flowlog.streams.log_positions import LogPosition, LogProgress, parse_position, position_headers
+from flowlog.streams.operators.gathering.frontiers import Frontiers, ViewSources
+from flowlog.streams.operators.gathering.waiting_rows import WaitingRows
 from flowlog.streams.runtime.steps.transaction_input import TransactionInput
 from flowlog.streams.runtime.tasks.transaction_holds import STALLED_S
+from flowlog.streams.state.entry import PendingWrites
+from flowlog.streams.state.memory import MemoryStore
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.negative_controls import shown_by
 from tests.streams.simulation import commands
@@ -40,6 +43,18 @@ def test_each_answer_is_a_state_of_the_database(seed):
 
 def test_a_rebuild_does_not_get_ahead_of_the_live_version():
     Story(3).run()
+
+
+def test_a_copied_view_waits_for_the_rest_of_a_transaction_that_the_live_version_has_begun():
+    """The new version has its first frontier at once, and that lies before the transaction."""
+    waiting = WaitingRows(MemoryStore(), PendingWrites())
+    topics = frozenset(["ledger"])
+    frontiers = Frontiers({"entries": ViewSources(topics, frozenset(["entries"]), topics)}, waiting)
+    frontiers.logs = {"ledger": LogProgress(frozenset(["main"]), 0, 1_429, 1_430)}
+    for lsn, awaited in (1_429, {"ledger"}), (1_430, set()):
+        frontiers.add_sample("ledger", LogPosition(frontiers.logs["ledger"].generation, lsn), [0])
+        frontiers.advance(0.0, ())
+        assert frontiers.awaited("entries") == awaited
 
 
 @pytest.mark.parametrize(

@@ -88,13 +88,15 @@ class Frontiers:
 
     def advance(self, now_s: float, filling: Collection[str]) -> None:
         """Move the frontiers and the bounds. `filling`: the views that have a backfill."""
+        # This comes first: a view that a rebuild has copied may have rows beyond the first frontier.
+        loading = {view for view in self.views if view in filling or self._is_loading(view)}
         for topic, samples in self._samples.items():
             while samples and self._waiting.has_received(topic, samples[0].ends):
                 self.positions[topic] = samples.popleft().position
         earlier = self._earlier_positions(now_s)
         logs = self.logs or {}
         for view, sources in self.views.items():
-            if view in filling or self._is_loading(view):
+            if view in loading:
                 for topic in sources.topics & logs.keys():
                     written = LogPosition(logs[topic].generation, logs[topic].written_lsn)
                     self._waiting.raise_cut(view, topic, written)
