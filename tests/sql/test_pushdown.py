@@ -417,7 +417,7 @@ def test_a_statement_fails_if_all_its_windows_have_expired(game):
 def test_a_postgresql_client_gets_an_error_instead_of_a_partial_sum(game, dialect):
     def replies(seconds):
         text = f"select sum(value) from game.brief where _window_start >= {stamp(seconds)}"
-        variables = {"timezone": "UTC", "flowlog_dialect": dialect}
+        variables = {"timezone": "UTC", "flowlog_dialect": dialect, "search_path": "public"}
         request = StatementRequest(text, variables, values=[])
         with ExitStack() as stack:
             open_session = partial(Session, game.ask.session.cluster, stack, is_locked=True)
