@@ -101,7 +101,7 @@ def unit_advice(value: object, *, given_by: GivenBy = "either") -> str:
         "code": f"convert it, as in {fix}",
         "either": f'pass ts_unit="{unit}" if ts= reads it, or else convert it, as in {fix}',
     }
-    date = time_text(number_to_ms(float(value), unit))  # type: ignore[arg-type]
+    date = time_text(number_to_ms(float(value), unit))  # type: ignore[arg-type]  # a number, or its digits
     return f"it looks like {word} ({date}): {advice[given_by]}"
 
 

@@ -48,7 +48,7 @@ _RESERVED: Final = frozenset(
     pg_description pg_enum pg_extension pg_foreign_table pg_index pg_indexes pg_inherits pg_matviews
     pg_namespace pg_opclass pg_policy pg_proc pg_publication pg_publication_namespace
     pg_publication_rel pg_range pg_rewrite pg_roles pg_sequence pg_settings pg_statistic_ext
-    pg_tables pg_tablespace pg_trigger pg_type pg_views""".split()  # noqa: SIM905
+    pg_tables pg_tablespace pg_trigger pg_type pg_views""".split()  # noqa: SIM905  # a list would take a line for each
 )
 """These names mean the catalogue even if a topic or table has the name.
 

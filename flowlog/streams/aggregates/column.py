@@ -39,7 +39,7 @@ class Column(ABC):
     min_values: ClassVar[int] = 1
     """The result is None for fewer values than this."""
     can_subtract: ClassVar[bool] = False
-    """It works on the changing rows of a table: its parts have undo lines, or are sorted columns."""
+    """Whether it can take a row out again, as the changing rows of a table need."""
     needs_input: ClassVar[bool] = True
     """`of` must not be None."""
     needs_numbers: ClassVar[bool] = False

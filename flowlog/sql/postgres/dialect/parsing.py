@@ -104,7 +104,7 @@ _SYNTAX_WORDS: Final = frozenset(
     distinct else escape except exists extract filter first float for from group having ilike in
     intersect interval join lateral leading like limit materialized next not numeric offset on or
     over position rollup row select sets some substring symmetric then time timestamp timestamptz
-    to trailing trim union using values varchar varying when where zone""".split()  # noqa: SIM905
+    to trailing trim union using values varchar varying when where zone""".split()  # noqa: SIM905  # a list would take a line for each
 )
 """Before a parenthesis, any other word names a function or a table."""
 _INTERVAL_UNITS: Final = ("year", "month", "day", "hour", "minute", "second")

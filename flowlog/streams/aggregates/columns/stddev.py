@@ -18,7 +18,10 @@ from flowlog.streams.aggregates.state import Part, StateBuilder
 from flowlog.streams.serdes.numbers import plain_number
 
 _VALUES: Final = Context(prec=1000, Emin=-999, Emax=999, traps=[])
-"""It holds every float exactly. Its limits keep a value such as 1e999999999 from filling the memory."""
+"""The decimal context of the input values, which holds every float exactly.
+
+Its limits keep a value such as 1e999999999 from filling the memory.
+"""
 _EXACT: Final = Context(prec=MAX_PREC, traps=[])
 _RESULT: Final = Context(prec=25, traps=[])
 
