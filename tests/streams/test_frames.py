@@ -19,7 +19,7 @@ from google.protobuf import type_pb2
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError, TopologyError
-from flowlog.streams.runtime.steps import pipeline
+from flowlog.streams.runtime.steps import chains
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.testing import START_MS as NOW_MS
 from flowlog.streams.topology.topology import TaskId
@@ -34,8 +34,8 @@ class Click:
 @pytest.fixture(autouse=True, params=["short ways", "generated code"])
 def way(request, monkeypatch):
     if request.param == "generated code":
-        monkeypatch.setattr(pipeline, "plan_batches", lambda *_: None)
-        monkeypatch.setattr(pipeline, "writers_of", lambda *_: [])
+        monkeypatch.setattr(chains, "plan_batches", lambda *_: None)
+        monkeypatch.setattr(chains, "writers_of", lambda *_: [])
 
 
 def app_of(function, value=Click, result=None, on_error=None, **topic):

@@ -153,6 +153,8 @@ class TaskProgress:
         self._next_watermark_count = 0
         self._watermark_ms = -1
         """The latest time in a watermark that `streams_needed_by` has seen."""
+        self.is_loaded = not buffers.is_loading
+        """Whether the initial contents of the task's tables are read and committed."""
         self._expect_next_offsets()
 
     def _stream_time(self, saved: Saved) -> StreamTime:
@@ -309,6 +311,10 @@ class TaskProgress:
     def expects_loop_records(self) -> bool:
         """Whether results of the input that it has taken may still be on their way back to it."""
         return self._has_loop and self.processed_s < self.taken_s + self._plan.timing.arrival_s
+
+    def expects_records(self) -> bool:
+        """Whether records in flight may still need the current rows of the task's tables."""
+        return self.is_loaded and self.expects_loop_records
 
     @property
     def is_waiting(self) -> bool:
@@ -672,3 +678,4 @@ class TaskProgress:
             progress.ends.forget_below(
                 saved.settled_offset(topic, self._next_offsets.get(topic, 0))
             )
+        self.is_loaded = self.is_loaded or not self._buffers.is_loading

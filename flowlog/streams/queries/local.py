@@ -48,7 +48,9 @@ class QueriedTask(Protocol):
     stores: dict[str, Store]
     committed_offsets: dict[str, int]
     committed_position: TaskPosition
-    is_loaded: bool
+
+    @property
+    def is_loaded(self) -> bool: ...
 
     @property
     def partition(self) -> int: ...

@@ -35,7 +35,7 @@ def inherit(
 
     parts = ((topology.topic_in(live, topic), task.partition) for topic in task.topics)
     for position in filter(None, map(positions.get, parts)):
-        task.progress.needs_commit |= task.pipeline.step_times.take_over(position)
+        task.progress.needs_commit |= task.time.step_times.take_over(position)
 
     has_own_time = any(node.time.affects_results for node in behind - topology.off)
     if not any(node.has_store for node in behind & topology.off):

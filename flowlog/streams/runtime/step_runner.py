@@ -68,7 +68,7 @@ class StepRunner:
     def _process(self, task: Task) -> int:
         started_s = self._clock.monotonic_s()
         takes_frames = task.pipeline.takes_frames
-        if task.pipeline.takes_columns:
+        if task.pipeline.chains.takes_columns:
             self.pace.in_columns.add(task.id)
         if task.pipeline.wants_long_batches:
             self.pace.with_long_batches.add(task.id)

@@ -46,7 +46,7 @@ class Timekeeper:
             if task.holds.holds_time:
                 continue
             task.progress.note_silence()
-            if task.pipeline.step_times.is_on and not guard.drain_request:
+            if task.time.step_times.is_on and not guard.drain_request:
                 task.follow_step_times(is_live=guard.role.is_live)
             if task.key_times is not None and not task.holds.holds_input:
                 task.key_times.follow()

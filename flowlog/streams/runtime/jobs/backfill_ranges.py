@@ -123,16 +123,16 @@ class Backfills(TaskHold):
         if self._run is None:
             self._run = self._bind(self.pending[0])
         pipeline = self.task.pipeline
-        time_ms = pipeline.stream_time_ms
-        pipeline.stream_time_ms = self.pending[0].time_ms
+        time_ms = pipeline.time.stream_time_ms
+        pipeline.time.stream_time_ms = self.pending[0].time_ms
         try:
             self._run(messages)
             # The records of a history, or of several partitions, do not come in the order of time.
             if not (self._has_histories or self._task_context.topology.placement.number):
-                self.pending[0] = replace(self.pending[0], time_ms=pipeline.stream_time_ms)
+                self.pending[0] = replace(self.pending[0], time_ms=pipeline.time.stream_time_ms)
         finally:
-            pipeline.stream_time_ms = time_ms
-        self._retimed = _stores_in(pipeline.step_times.save())
+            pipeline.time.stream_time_ms = time_ms
+        self._retimed = _stores_in(pipeline.time.step_times.save())
         task.holds.refresh()
         pipeline.process_stages()
 
@@ -305,7 +305,7 @@ class Backfills(TaskHold):
     def _bind(self, backfill: Backfill) -> Callable[[Sequence[Any]], None]:
         task = self.task
         path = compile_path(task.sub_topology, self._sources[backfill.topic], backfill.targets)
-        run = task.pipeline.bind_silent(path.chain, path.origin, backfill.targets)
+        run = task.pipeline.chains.bind_silent(path.chain, path.origin, backfill.targets)
         if (origin := path.origin).events:
             assert isinstance(origin, DeciderNode), origin.name
             return lambda messages: run(list(self._known_events(origin, messages)))

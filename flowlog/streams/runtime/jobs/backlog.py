@@ -119,7 +119,7 @@ class _OwnHold(BacklogHold):
         task.holds.refresh()
         if is_kept:
             task.progress.advance_to(self._earlier_ms)
-            task.pipeline.follow_step_times(0, is_silent=True)
+            task.time.follow_step_times(0, is_silent=True)
         task.pipeline.process_stages()
 
 

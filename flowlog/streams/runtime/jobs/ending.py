@@ -49,7 +49,7 @@ class EndHold(TaskHold):
     def begin(self) -> None:
         """Let `emit=fl.every(...)` hold nothing back, and let timers have results in the future."""
         self.has_input_ended = self.task.progress.needs_commit = True
-        self.task.times.input.limit_ms = TIMESTAMP_MAX_MS
+        self.task.time_checks.input.limit_ms = TIMESTAMP_MAX_MS
         self.task.progress.end_input()
         self.task.holds.refresh()
 

@@ -168,7 +168,7 @@ class ScanHold(TaskHold):
             step for table_scan in waiting for step in self._steps(table_scan) if step.carries_rows
         }
         others = [step for step in table.children if step not in muted]
-        self.task.pipeline.set_follower(table, self.task.bind_rows(table, others))
+        self.task.pipeline.chains.after_stage[table] = self.task.bind_rows(table, others)
 
 
 class MigrationJob(Job[ScanHold]):

@@ -71,7 +71,7 @@ class OutboxHold(TaskHold):
     def written(self) -> None:
         if self.commands_topic:
             self._has_event_ids |= self.task.committed_position.has_event_ids
-            self.task.pipeline.has_event_ids = self._has_event_ids
+            self.task.pipeline.ids.has_event_ids = self._has_event_ids
 
 
 class OutboxJob(Job[OutboxHold]):

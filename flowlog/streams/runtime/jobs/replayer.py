@@ -326,9 +326,9 @@ class Replayer:
     ) -> Callable[[Sequence[Any]], None]:
         key = step, (form, given.only)
         if key not in self._runs and given.only:
-            self._runs[key] = self._pipeline.bind_silent(chain(), step, given.only)
+            self._runs[key] = self._pipeline.chains.bind_silent(chain(), step, given.only)
         elif key not in self._runs:
-            self._runs[key] = self._pipeline.bind_replay(chain(), step, topic)
+            self._runs[key] = self._pipeline.chains.bind_replay(chain(), step, topic)
         return self._runs[key]
 
     def _late_downstream(self, step: Node, time_ms: int) -> str:
@@ -336,7 +336,7 @@ class Replayer:
 
         What happens after an async call, or in another task, is not known yet.
         """
-        behind_ms = self._pipeline.stream_time_ms - time_ms
+        behind_ms = self._pipeline.time.stream_time_ms - time_ms
         is_at_risk = any(
             written.grace_ms is not None
             and behind_ms > written.grace_ms

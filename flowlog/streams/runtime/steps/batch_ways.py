@@ -57,7 +57,7 @@ class BatchWay:
     def __init__(
         self, pipeline: Pipeline, plan: BatchPlan, arguments: Mapping[str, Any], usual: Run
     ) -> None:
-        """`usual` runs the topic's operator chain, whose `Owner.time_arguments` are `arguments`."""
+        """`usual` runs the topic's operator chain, whose `TimeArguments` are `arguments`."""
         self._pipeline = pipeline
         self._plan = plan
         self._usual = usual
@@ -93,7 +93,7 @@ class FrameWay(BatchWay):
         assert isinstance(step, FrameStep), node.name
         try:
             frame, latest_ms = self._frame_of(step, messages)
-            results = step.call(frame, latest_ms, pipeline.stream_time_ms)
+            results = step.call(frame, latest_ms, pipeline.time.stream_time_ms)
         except RegistryError:
             raise
         except Exception:  # The usual way finds the records that fail.
@@ -102,7 +102,7 @@ class FrameWay(BatchWay):
             self._usual(messages)
             return
         self._count(node, len(messages))
-        pipeline.stream_time_ms = max(pipeline.stream_time_ms, latest_ms)
+        pipeline.time.stream_time_ms = max(pipeline.time.stream_time_ms, latest_ms)
         if results:
             pipeline.follow(node, results)
 
@@ -181,14 +181,14 @@ class ColumnWay(BatchWay):
         except Exception:  # The usual way finds the records that fail.
             return False
         if self._moves_time:
-            self._pipeline.stream_time_ms = batch.clocks[-1]
+            self._pipeline.time.stream_time_ms = batch.clocks[-1]
         for effect in effects:
             effect()
         return True
 
     def _batch_of(self, messages: Sequence[Any], keys: list[Any], values: list[Any]) -> ColumnBatch:
         plan = self._plan
-        now_ms = self._pipeline.stream_time_ms
+        now_ms = self._pipeline.time.stream_time_ms
         fields = {} if plan.read is None else plan.read(values)
         if plan.time is None:
             times = [message.timestamp()[1] for message in messages]
@@ -280,7 +280,7 @@ class ColumnWay(BatchWay):
     ) -> Mapping[int, Headers | None] | None:
         """See `Combiner.combine`. The table may drop records of erased keys, and those of the future."""
         pipeline = self._pipeline
-        if not pipeline.may_use_packed_format or batch.clocks[-1] > pipeline.wall_clock():
+        if not pipeline.may_use_packed_format or batch.clocks[-1] > pipeline.time.wall_clock():
             return None
         seen = batch.without_keys(pipeline.old_records.erased_keys(table))
         return combiner.combine(seen, tells_lateness=sent.grace_ms != EVERYTHING)

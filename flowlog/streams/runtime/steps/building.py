@@ -1,13 +1,11 @@
-"""Builds a task's operators, the objects that run its windows, joins and other steps with state.
+"""Builds a task's *stages*: the steps that buffer rows, such as tables, joins and async steps.
 
-Each node of the app's graph gets its `StepContext`, and makes its own operator.
-
-A *stage* is a step that buffers rows, such as a table, a join or an async step.
+A step with state gets its `StepContext`, and makes its own operator. An async step gets its `CallTools`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -17,16 +15,25 @@ from flowlog.streams.operators.ordering.order_watch import OrderWatch
 from flowlog.streams.operators.partial_aggregates import PartialAggregate
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.operators.steps.timers import source_message
+from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.shapes import without_padding
 from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.state.budget import USUAL_ROW_BYTES
-from flowlog.streams.topology.graph.nodes import Node, OperatorNode, StatefulNode, StepContext
+from flowlog.streams.topology.graph.nodes import (
+    MapNode,
+    Node,
+    OperatorNode,
+    StatefulNode,
+    StepContext,
+)
 from flowlog.streams.topology.graph.walks import follows_changes
 
+from .async_stage import AsyncStage
+from .call_queue import CallQueue, CallTools
 from .late_records import DROPPED, PARTLY_LATE, LateRecords
-from .stages import Late, OperatorStage, delayed_ms
+from .stages import Late, OperatorStage, TaskStage, delayed_ms
 from .state_calls import StateCallStage
 from .task_context import TaskContext
 
@@ -34,20 +41,16 @@ if TYPE_CHECKING:
     from .pipeline import Pipeline
 
 
-class OperatorStages:
-    """The stages of a task that have an operator. Each is built when it is first needed."""
+class Stages:
+    """The stages of one task. One that another looks rows up in is built first."""
 
     def __init__(
-        self,
-        pipeline: Pipeline,
-        task_context: TaskContext,
-        follow: Callable[[Node, Sequence[Any]], None],
-        drops: Drops,
+        self, pipeline: Pipeline, task_context: TaskContext, progress: TaskProgress
     ) -> None:
-        """`follow` runs the steps after a node over its results."""
+        self.drops = Drops(pipeline.tally)
         self._pipeline = pipeline
-        self._follow = follow
-        self._drops = drops
+        self._task_context = task_context
+        self._progress = progress
         self._off = task_context.topology.off
         self._out_of_order = task_context.out_of_order
         self._delays_ms: dict[Node, int | None] = {
@@ -61,8 +64,8 @@ class OperatorStages:
             cache_entries=task_context.memory.rows(USUAL_ROW_BYTES),
             heartbeat=task_context.heartbeat,
             topic_ids=task_context.topic_ids,
-            expects_records=pipeline.owner.expects_records,
-            may_split_causes=lambda: not pipeline.numbers_ids,
+            expects_records=progress.expects_records,
+            may_split_causes=lambda: not pipeline.ids.are_numbered,
             partition_of=pipeline.writer.partition_of,
             has_one_partition=task_context.topology.has_one_partition(
                 pipeline.sub_topology, task_context.partition_counts
@@ -72,51 +75,87 @@ class OperatorStages:
             keyring=task_context.keyring,
             operators=lambda node: self.of(node).operator,
         )
-
-    def __iter__(self) -> Iterator[OperatorStage]:
+        self.by_step: dict[Node, TaskStage] = {
+            stage.node: self._async_stage(stage.node)
+            if isinstance(stage.node, MapNode)
+            else self.of(stage.node)
+            for stage in pipeline.sub_topology.stages
+        }
         """In the order of the sub-topology."""
-        return (self._built[node] for node in self._delays_ms if node in self._built)
+
+    def call_queues(self) -> list[CallQueue]:
+        """The queues of the async steps, with and without state."""
+        return [
+            stage if isinstance(stage, AsyncStage) else stage.calls
+            for stage in self.by_step.values()
+            if isinstance(stage, AsyncStage | StateCallStage)
+        ]
 
     def of(self, node: OperatorNode) -> OperatorStage:
         """The stage of a step, or of one of its side stores."""
         if node not in self._built:
             make: Callable[..., OperatorStage] = partial(OperatorStage, node)
             if node.concurrency and node not in self._off:
-                make = partial(
-                    StateCallStage, cast(StatefulNode, node), self._pipeline.call_tools(node)
-                )
+                make = partial(StateCallStage, cast(StatefulNode, node), self._call_tools(node))
             self._built[node] = make(
                 self.context_of(node),
-                partial(self._follow, node),
+                partial(self._pipeline.follow, node),
                 delay_ms=self._delays_ms[node],
                 late=[self._late(node, serde) for serde in node.input_serdes],
                 partly_late=self._late_records(node, PARTLY_LATE),
                 counts=self._pipeline.tally.steps[node.name],
-                drops=self._drops,
+                drops=self.drops,
                 old_records=self._pipeline.old_records,
                 is_off=node in self._off,
                 order=self._order_watch(node),
                 on_failure=self._pipeline.writer.on_failure(node),
             )
+            self._pipeline.time.add(self._built[node])
         return self._built[node]
+
+    def _async_stage(self, node: MapNode) -> AsyncStage:
+        has_stored = self._pipeline.calls.has_stored(node)
+        heartbeat = self._task_context.heartbeat
+        return AsyncStage(node, self._call_tools(node), heartbeat, has_stored=has_stored)
+
+    def _call_tools(self, node: Node) -> CallTools:
+        """What a step whose calls go to the pool needs from the task."""
+        pipeline = self._pipeline
+        writer = pipeline.writer
+        return CallTools(
+            task=pipeline.id,
+            lifecycle=pipeline.lifecycle,
+            pool=self._task_context.pool,
+            ids=pipeline.ids.of(node),
+            prepare_send=partial(writer.prepare_send, node),
+            add_sent=writer.add_sent,
+            fail=writer.on_failure(node),
+            then=partial(pipeline.follow, node),
+            counts=pipeline.tally.steps[node.name],
+            traces=writer.traces,
+            time_ms=pipeline.time.time_of(node),
+        )
 
     def context_of(self, node: OperatorNode) -> StepContext:
         """What the step needs from the task."""
         pipeline = self._pipeline
-        views = self._pipeline.views
+        task_context = self._task_context
+        views = pipeline.views
         return self._context(
-            wall_clock=views.now_ms if views and node.time.shows_present else pipeline.wall_clock,
+            wall_clock=views.now_ms
+            if views and node.time.shows_present
+            else task_context.wall_clock,
             stores=pipeline.stores_for(node),
             list_paths=pipeline.list_paths.get(node.name, ()),
-            now_ms=delayed_ms(pipeline.time_of(node), self._delays_ms[node]),
+            now_ms=delayed_ms(pipeline.time.time_of(node), self._delays_ms[node]),
             goes_on=(node.on_error or pipeline.writer.failures.default) != STOP,
             on_failure=pipeline.writer.on_failure(node),
             on_retraction=pipeline.unreported.on_retraction(node),
             send=partial(pipeline.writer.send, node),
-            time_before_loop=partial(pipeline.owner.time_before_loop, node),
-            has_event_ids=lambda: pipeline.has_event_ids,
-            new_ctx=partial(pipeline.new_ctx, node),
-            resource=lambda parameter: pipeline.pool.resources.get(parameter),
+            time_before_loop=partial(self._progress.watermarks.time_before_loop, node),
+            has_event_ids=lambda: pipeline.ids.has_event_ids,
+            new_ctx=partial(pipeline.ids.new_ctx, node),
+            resource=lambda parameter: task_context.pool.resources.get(parameter),
         )
 
     def _order_watch(self, node: OperatorNode) -> OrderWatch | None:
@@ -125,8 +164,8 @@ class OperatorStages:
         return OrderWatch(node.name, node.order_remedy, self._out_of_order)
 
     def _late_records(self, node: OperatorNode, message: str) -> LateRecords:
-        pipeline = self._pipeline
-        return LateRecords(message, node, pipeline.id.partition, pipeline.owner.why_late)
+        why_late = self._progress.hindrances.why_late
+        return LateRecords(message, node, self._pipeline.id.partition, why_late)
 
     def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:
         """Writes late rows to their topic; without one, warns that they are dropped."""

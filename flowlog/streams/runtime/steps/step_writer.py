@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -24,6 +24,7 @@ from flowlog.streams.operators.rows import (
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import OUT_KEY, OUT_VALUE, OutRow, Refused
 from flowlog.streams.records import Headers, Tombstone
+from flowlog.streams.runtime.results.commit_batch_writer import CommitBatchWriter
 from flowlog.streams.runtime.results.counters import Tally
 from flowlog.streams.runtime.results.failures import Failures
 from flowlog.streams.runtime.results.outputs import Outputs, PreparedSend, SentBy
@@ -33,6 +34,8 @@ from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.topics import Topic, subclass_watch
 from flowlog.streams.topology.operator_chain import Given, OperatorChain
 from flowlog.streams.topology.topology import SubTopology, Topology
+
+from .task_context import TaskContext
 
 if TYPE_CHECKING:
     from .traces import TaskTraces
@@ -47,16 +50,24 @@ class StepWriter:
     """
 
     def __init__(
-        self,
-        topology: Topology,
-        sub_topology: SubTopology,
-        partition_counts: Mapping[str, int],
-        tally: Tally,
-        partition: int,
+        self, task_context: TaskContext, sub_topology: SubTopology, partition: int
     ) -> None:
+        topology = task_context.topology
+        self.tally = Tally()
+        """What the task has counted since the last commit."""
         self.outputs = Outputs(self._on_refused)
+        """The rows for topics that the worker has not taken yet."""
+        if exchanges := [written.exchange for written in sub_topology.writes if written.exchange]:
+            self.outputs.commit_batches = CommitBatchWriter(
+                exchanges,
+                f"{sub_topology.topics[0]}-{partition}",
+                task_context.topic_ids,
+                has_transactions=task_context.has_transactions,
+            )
         self.inputs = StepInputs(topology, sub_topology, partition)
-        self.failures = Failures(topology.app, topology.on_error, self.outputs, tally, self.inputs)
+        self.failures = Failures(
+            topology.app, topology.on_error, self.outputs, self.tally, self.inputs
+        )
         self.traces = _traces(topology, sub_topology)
         """None unless tracing is on."""
         self._topology = topology
@@ -66,7 +77,7 @@ class StepWriter:
             self._declared_topics[name] for names in topology.aggregate_topics() for name in names
         }
         """`ctx.execute` and the aggregates write these through objects of their own."""
-        self._partition_counts = partition_counts
+        self._partition_counts = task_context.partition_counts
 
     def send(self, step: Node, *record: Any) -> Callable[[], None]:
         """See `Send`."""

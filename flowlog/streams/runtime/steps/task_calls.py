@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 class TaskCalls:
     """The async steps of one task, with their unfinished calls.
 
-    Used by the task thread only. Call `bind` once the task has its stages.
+    Used by the task thread only. The pipeline adds the queues when it builds the steps.
     """
 
     def __init__(
@@ -79,7 +79,8 @@ class TaskCalls:
                 for later in steps_behind(sub_topology, stage.node):
                     self._calls_before.setdefault(later, []).append(stage.node)
 
-    def bind(self, queues: Sequence[CallQueue], heartbeat: StepHeartbeat) -> None:
+    def set_queues(self, queues: Sequence[CallQueue], heartbeat: StepHeartbeat) -> None:
+        """Take over the queues of the task's async steps, and decide how each one waits."""
         topology = self._topology
         sub_topology = self._sub_topology
         self.stages = [
@@ -199,7 +200,7 @@ class TaskCalls:
 
     def allowed_count(self, topic: str, limit: int) -> int:
         """How many of a topic's next messages the task may take, at most `limit`."""
-        if topic in self._one_by_one:  # The task cannot wait between two messages of a batch.
+        if self.stages and topic in self._one_by_one:  # It cannot wait within a batch.
             limit = 1
         ahead = self.look_aheads.get(topic)
         return limit if ahead is None else ahead.ready_count(limit)

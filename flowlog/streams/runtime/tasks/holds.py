@@ -22,8 +22,8 @@ class TaskHold:
 
     It ends with the task, as does the work that is not committed.
 
-    A job's hold is made before the task has its steps. After a change of what it holds back, it calls
-    `TaskHolds.refresh`. Holds that change with each record are polled instead.
+    A hold is made before the task has its steps, which start at the times that it holds. After a
+    change of what it holds back, it calls `TaskHolds.refresh`. Holds that change with each record are polled instead.
     """
 
     holds_input = False
@@ -66,6 +66,19 @@ class TaskHold:
     @property
     def pauses_input(self) -> bool:
         """Whether the task takes no input, and fires no timers. Unlike `holds_input`, jobs ignore it."""
+        return False
+
+    def allowed_count(self, topic: str, limit: int) -> int:
+        """How many of a topic's next messages the task may take, at most `limit`."""
+        return limit
+
+    def time_of(self, step: Node, stream_time_ms: int) -> int:
+        """The time that a step's input has reached, if the task has this one."""
+        return stream_time_ms
+
+    @property
+    def has_waiting_records(self) -> bool:
+        """Whether it keeps records that the task has taken, so that `time_of` may hold a step back."""
         return False
 
     @property
@@ -116,9 +129,9 @@ class TaskHolds:
 
     def __init__(self, task: Task, holds: Sequence[TaskHold]) -> None:
         self.all = tuple(holds)
-        """The jobs' holds in the order of the jobs, and after `start` those of the steps."""
+        """The jobs' holds in the order of the jobs, and then those of the steps."""
+        self.polled = [hold for hold in holds if hold.is_polled]
         self._task = task
-        self._polled: Sequence[TaskHold] = ()
         self._add_up()
 
     def of[S: TaskHold](self, kind: type[S]) -> S:
@@ -138,32 +151,44 @@ class TaskHolds:
         """Whether nothing holds or pauses the task's input."""
         if self.holds_input:
             return False
-        return not (self._polled and any(hold.pauses_input for hold in self._polled))
+        return not (self.polled and any(hold.pauses_input for hold in self.polled))
+
+    def allowed_count(self, topic: str, limit: int) -> int:
+        for hold in self.polled:
+            limit = hold.allowed_count(topic, limit)
+        return limit
+
+    def time_of(self, step: Node, stream_time_ms: int) -> int:
+        for hold in self.polled:
+            stream_time_ms = hold.time_of(step, stream_time_ms)
+        return stream_time_ms
+
+    @property
+    def has_waiting_records(self) -> bool:
+        return any(hold.has_waiting_records for hold in self.polled)
 
     @property
     def holds_commit(self) -> bool:
-        return any(hold.holds_commit for hold in self._polled)
+        return any(hold.holds_commit for hold in self.polled)
 
     @property
     def awaits_commit(self) -> bool:
-        return bool(self._polled) and any(hold.awaits_commit for hold in self._polled)
+        return bool(self.polled) and any(hold.awaits_commit for hold in self.polled)
 
     @property
     def owes_records(self) -> bool:
         """Whether a job or a step has records to come that need no further input."""
         if self.holds_input or self.is_filling:
             return True
-        return any(hold.owes_records for hold in self._polled)
+        return any(hold.owes_records for hold in self.polled)
 
     def has_answer(self, table: str) -> bool:
         if table in self.incomplete:
             return False
-        return all(hold.has_answer(table) for hold in self._polled)
+        return all(hold.has_answer(table) for hold in self.polled)
 
-    def start(self, of_steps: Sequence[TaskHold]) -> None:
-        """The task has its steps now, and these are their holds."""
-        self.all += tuple(of_steps)
-        self._polled = [hold for hold in self.all if hold.is_polled]
+    def start(self) -> None:
+        """The task has its steps now."""
         for hold in self.all:
             hold.start()
         self.refresh()
@@ -172,7 +197,7 @@ class TaskHolds:
         """Apply what is held back now."""
         self._add_up()
         self._task.progress.is_held = self.holds_time
-        self._task.pipeline.apply_holds()
+        self._task.time.apply_holds()
 
     def receive(self, topic: str, messages: Sequence[Any]) -> Sequence[Any]:
         for hold in self.all:

@@ -8,6 +8,7 @@ was written before those records, whatever its workers do meanwhile.
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -25,15 +26,18 @@ class KeyTimesHold(TaskHold):
 
     is_polled = True
 
-    def __init__(self, task: Task, stages: list[OperatorStage], arrival_s: float) -> None:
+    def __init__(self, task: Task, arrival_s: float) -> None:
         super().__init__(task)
-        self._stages = stages
         self._arrival_s = arrival_s
         self._collected: list[KeyTimeTable] = []
         self._written_s = -inf
         """The records of the collected keys were written by this time."""
         self._offsets: dict[str, int] | None = None
         """All input from before that time lies below these offsets, once it has arrived."""
+
+    @cached_property
+    def _stages(self) -> list[OperatorStage]:
+        return [stage for stage in self.task.pipeline.operator_stages if stage.node.time.is_per_key]
 
     def _tables(self) -> list[KeyTimeTable]:
         """An erasure may give a stage a new operator, and a rebuild may leave it without one."""

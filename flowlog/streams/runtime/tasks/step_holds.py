@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.steps.views_task import ViewsTask
+from flowlog.streams.topology.graph.nodes import Node
 
 from .holds import TaskHold
 from .sink_answers import SinkAnswers
@@ -22,6 +24,16 @@ class AsyncStepsHold(TaskHold):
     @property
     def pauses_input(self) -> bool:
         return self.task.calls.is_full
+
+    def allowed_count(self, topic: str, limit: int) -> int:
+        return self.task.calls.allowed_count(topic, limit)
+
+    def time_of(self, step: Node, stream_time_ms: int) -> int:
+        return self.task.calls.time_of(step, stream_time_ms)
+
+    @property
+    def has_waiting_records(self) -> bool:
+        return self.task.calls.has_records
 
     @property
     def holds_commit(self) -> bool:
@@ -41,10 +53,20 @@ class ViewsHold(TaskHold):
 
     is_polled = True
 
-    def __init__(self, task: Task, views: ViewsTask, task_context: TaskContext) -> None:
+    def __init__(self, task: Task, task_context: TaskContext) -> None:
         super().__init__(task)
-        self._views = views
-        self._sink_answers = SinkAnswers(task_context, views, task.outputs, task.bind_rows)
+        self._task_context = task_context
+
+    def start(self) -> None:
+        task = self.task
+        self._sink_answers = SinkAnswers(
+            self._task_context, self._views, task.outputs, task.bind_rows
+        )
+
+    @cached_property
+    def _views(self) -> ViewsTask:
+        assert self.task.pipeline.views is not None, "it is the views' task"
+        return self.task.pipeline.views
 
     @property
     def pauses_input(self) -> bool:
@@ -64,9 +86,9 @@ class ViewsHold(TaskHold):
 def step_holds(task: Task, task_context: TaskContext) -> list[TaskHold]:
     """The holds that a task's steps need. Most tasks have none."""
     holds: list[TaskHold] = []
-    if task.pipeline.views is not None:
-        holds.append(ViewsHold(task, task.pipeline.views, task_context))
-    if task.calls.stages:
+    if task.sub_topology.exchanges:
+        holds.append(ViewsHold(task, task_context))
+    if any(stage.node.concurrency for stage in task.sub_topology.stages):
         holds.append(AsyncStepsHold(task))
     if task.key_times is not None:
         holds.append(task.key_times)

@@ -31,12 +31,14 @@ from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
-from flowlog.streams.progress.waits import Lateness
 from flowlog.streams.refusals import kept_table_queried
 from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.steps.lifecycle import RUNNING, Lifecycle, TaskState
 from flowlog.streams.runtime.steps.pipeline import Pipeline
+from flowlog.streams.runtime.steps.step_writer import StepWriter
+from flowlog.streams.runtime.steps.task_calls import TaskCalls
 from flowlog.streams.runtime.steps.task_context import TaskContext
+from flowlog.streams.runtime.steps.task_time import TaskTime
 from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.calls import acts_on_new_events
@@ -86,42 +88,42 @@ class Task:
             tasks: a live view of the worker's running tasks.
         """
         topology = task_context.topology
-        wall_clock = task_context.wall_clock
+        timing = task_context.timing
+        self._task_context = task_context
+        self._placement_check = placement_check
         self.id = TaskId(sub_topology.number, partition)
         self.app = topology.app
-        self.wall_clock = wall_clock
+        self.wall_clock = task_context.wall_clock
         self.sub_topology = sub_topology
         self.stores = dict(stores)
         self.topics = tuple(topics)
         self.parts = [(topic, partition) for topic in topics]
-        self.committed_offsets = dict(offsets)
-        self.lifecycle = Lifecycle()
-        self.holds = TaskHolds(self, join_jobs(self, position))
-        self.pipeline = Pipeline(
-            task_context,
-            sub_topology,
-            partition,
-            stores=self.stores,
-            owner=self,
-            last=position,
-            open_calls=position.calls_of(topics),
-        )
-        self.outputs = self.pipeline.outputs
-        self.calls = self.pipeline.calls
-        """Its async steps, whose calls the worker starts and polls."""
-        self.next_offsets = dict(offsets)
-        self._placement_check = placement_check
         for node in sub_topology.stores:
             if node.mirrors_topic:
                 placement_check.sample_stored(node.name, partition, stores[node.name])
+
+        # How far it is
         self.committed_position = position
+        self.committed_offsets = dict(offsets)
+        self.next_offsets = dict(offsets)
         self.record_count = 0
-        self._topology = topology
-        self._topic_ids = task_context.topic_ids
-        self._wait_ms = round(task_context.timing.wait_s * 1000)
-        plan = plan_progress(
-            topology, self.id, topics, task_context.partition_counts, task_context.timing
-        )
+        self._stamp = CommitStamp(sub_topology, position, now_ms=self.wall_clock())
+        """Has the number of its next commit."""
+
+        # What it may do
+        self.lifecycle = Lifecycle()
+        self.calls = TaskCalls(topology, sub_topology, task_context.pool, position.calls_of(topics))
+        """Its async steps, whose calls the worker starts and polls."""
+        has_key_times = any(stage.node.time.is_per_key for stage in sub_topology.stages)
+        self.key_times = KeyTimesHold(self, timing.arrival_s) if has_key_times else None
+        """The hold of its tables with `time_per_key=True`, whose keys' times the worker moves."""
+        self.holds = TaskHolds(self, [*join_jobs(self, position), *step_holds(self, task_context)])
+
+        # Its input, its output and its time
+        writer = StepWriter(task_context, sub_topology, partition)
+        self.outputs = writer.outputs
+        self.time = TaskTime(task_context, sub_topology, self.stores, position, self.holds)
+        plan = plan_progress(topology, self.id, topics, task_context.partition_counts, timing)
         upstream = Upstream(plan, position, task_context.commits)
         self.inputs = open_inputs(
             task_context,
@@ -131,48 +133,59 @@ class Task:
             topics=topics,
             position=position,
             offsets=offsets,
-            stream_time_ms=lambda: self.pipeline.stream_time_ms,
+            stream_time_ms=lambda: self.time.stream_time_ms,
         )
         self._merged = {
             topic.name: topic for topic in self.inputs.topics if isinstance(topic, MergedInput)
         }
         """The inputs that it takes in the order of time, and not of offsets."""
+        self.external_topics = [topic for topic in topics if topic not in plan.reads]
+        """Its inputs, except repartition topics."""
         self.progress = TaskProgress(
             plan,
             position,
             upstream,
             task_context.commits,
             buffers=self.inputs,
-            steps=self.pipeline,
+            steps=self.time,
             output=self.outputs,
             next_offsets=self.next_offsets,
         )
         if task_context.idle_clock_ms is not None:
             self.progress.idleness.clock_ms = task_context.idle_clock_ms
-        self.times = TimeChecks(self, topology.time_rules, tasks, position.first_times)
+        self.time_checks = TimeChecks(self, topology.time_rules, tasks, position.first_times)
         """The checks for event times in a wrong unit, or too far ahead."""
-        self.external_topics = [topic for topic in topics if topic not in plan.reads]
-        """Its inputs, except repartition topics."""
         for topic in self.external_topics:
-            self.inputs[topic].time_limit = self.times.input
-        self._stamp = CommitStamp(sub_topology, position, now_ms=wall_clock())
-        """Has the number of its next commit."""
+            self.inputs[topic].time_limit = self.time_checks.input
+
+        # Facts for its commits
         self._stream_topics = topology.stream_topics()
         self._has_repartitions = bool(plan.reads or plan.writes)
         self._acts_on_new_events = bool(plan.reads) and acts_on_new_events(topology, sub_topology)
-        self.pipeline.bind()
-        per_key = [stage for stage in self.pipeline.operator_stages if stage.node.time.is_per_key]
-        self.key_times = (
-            KeyTimesHold(self, per_key, task_context.timing.arrival_s) if per_key else None
+
+        # Its steps
+        self.pipeline = Pipeline(
+            task_context,
+            sub_topology,
+            partition,
+            stores=self.stores,
+            writer=writer,
+            calls=self.calls,
+            time=self.time,
+            progress=self.progress,
+            lifecycle=self.lifecycle,
+            holds=self.holds,
+            time_arguments=self._time_arguments,
         )
-        self.holds.start(step_holds(self, task_context))
+        self.holds.start()
         self._first_rows = FirstRows(self.pipeline)
         """The rows that its tables must get before any input, such as an overall count of 0."""
         self.wall_timers = WallTimers(
-            (self.app, str(self.id)), self.pipeline, self.progress.hindrances.waits_for, wall_clock
+            (self.app, str(self.id)),
+            self.pipeline,
+            self.progress.hindrances.waits_for,
+            self.wall_clock,
         )
-        self.is_loaded = not self.inputs.is_loading
-        """Whether its tables can be queried: their initial contents are read and committed."""
 
     @property
     def partition(self) -> int:
@@ -187,11 +200,16 @@ class Task:
     @property
     def stream_time_ms(self) -> int:
         """The latest event time that counts; -1 before any record."""
-        return self.pipeline.stream_time_ms
+        return self.time.stream_time_ms
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether its tables can be queried: their initial contents are read and committed."""
+        return self.progress.is_loaded
 
     def serves(self, table: str) -> bool:
         """Whether one of its tables can be queried. Raises StateError if a rebuild leaves it out."""
-        if any(node.has_store and node.name == table for node in self._topology.off):
+        if any(node.has_store and node.name == table for node in self._task_context.topology.off):
             raise kept_table_queried(table)
         return self.is_loaded and self.holds.has_answer(table)
 
@@ -252,7 +270,7 @@ class Task:
             limit = TRAIL.limit(self.parts, limit)
         if self.pipeline.views is not None:  # A message for views may have many rows.
             limit = turn_size(self.inputs.topics[0].peek(0, limit)) or limit
-        taken = self.inputs.take(limit, self.calls.allowed_count if self.calls.stages else None)
+        taken = self.inputs.take(limit, self.holds.allowed_count if self.holds.polled else None)
         if taken is None:
             return 0
         topic, messages = taken
@@ -260,7 +278,7 @@ class Task:
         if topic not in self._merged:  # A flush computes the offsets of merged inputs.
             self.next_offsets[topic] = messages[-1].offset() + 1
         self.record_count += len(messages)
-        before_ms = self.stream_time_ms
+        before_ms = self.time.stream_time_ms
         self.progress.begin_batch(topic, messages)
         if TRAIL.batches_left and messages:
             TRAIL.run_batch(partial(self.pipeline.run, topic), messages)
@@ -268,23 +286,23 @@ class Task:
             self.pipeline.run(topic, messages)
         if self.progress.end_batch(topic):
             self.pipeline.follow_time()
-        if self.stream_time_ms - before_ms > self.times.ahead_ms:
-            self.times.note_jump(topic, messages)
+        if self.time.stream_time_ms - before_ms > self.time_checks.ahead_ms:
+            self.time_checks.note_jump(topic, messages)
         return len(messages)
 
     def close_idle_windows(self, tables: Sequence[str]) -> None:
         """Move stream time to where the open windows of these tables are closed."""
         for step in self.sub_topology.stages:
             if step.node.name in tables and not self.holds.held_times:
-                time_ms = self.pipeline.held_until_ms(step.node)
-                if time_ms is not None and self.times.may_close(step.node, time_ms):
+                time_ms = self.time.held_until_ms(step.node)
+                if time_ms is not None and self.time_checks.may_close(step.node, time_ms):
                     self._close_at(step.node, time_ms + (step.delay_ms or 0))
         self.pipeline.process_stages()
 
     def _close_at(self, node: Node, time_ms: int) -> None:
         self.progress.advance_step_to(node, time_ms)
-        if self.pipeline.step_times.is_behind(node):
-            self.pipeline.step_times.advance_to(node, time_ms)
+        if self.time.step_times.is_behind(node):
+            self.time.step_times.advance_to(node, time_ms)
             self.progress.hindrances.forced_ms = time_ms
             self.progress.needs_commit = True
 
@@ -293,9 +311,11 @@ class Task:
 
         A version that is being built must not get ahead of the live one, whose times it takes over.
         """
-        wait_ms = self._wait_ms if is_live else (self._wait_ms + 1) * BUILDING_WAITS
+        wait_ms = round(self._task_context.timing.wait_s * 1000)
+        if not is_live:
+            wait_ms = (wait_ms + 1) * BUILDING_WAITS
         is_silent = is_live and self.progress.watermarks.is_idle
-        self.progress.needs_commit |= self.pipeline.follow_step_times(wait_ms, is_silent=is_silent)
+        self.progress.needs_commit |= self.time.follow_step_times(wait_ms, is_silent=is_silent)
 
     # Commit
 
@@ -376,13 +396,13 @@ class Task:
         return True
 
     def _inputs_read(self) -> dict[str, tuple[str, int]]:
-        ids = self._topic_ids
+        ids = self._task_context.topic_ids
         return {topic: (ids.get(topic, ""), offset) for topic, offset in self.next_offsets.items()}
 
     def position(self, *, owner: str = "", producer: str = "", member: str = "") -> TaskPosition:
         """The position to store in the commit metadata."""
         written = {*self.outputs.topics, *self.committed_position.own_inputs}
-        senders = {*self.pipeline.command_senders(), *self.committed_position.command_senders}
+        senders = {*self.pipeline.ids.command_senders(), *self.committed_position.command_senders}
         position = TaskPosition(
             stream_time_ms=self.stream_time_ms,
             done={name: merged.pack_done() for name, merged in self._merged.items()},
@@ -393,9 +413,9 @@ class Task:
                 for name, merged in self._merged.items()
                 if isinstance(merged, RoutedInput)
             },
-            placement=self._topology.placement.number,
+            placement=self._task_context.topology.placement.number,
             loading=self.inputs.loading,
-            first_times=self.times.first_times(),
+            first_times=self.time_checks.first_times(),
             owner=owner,
             producer=producer,
             member=member,
@@ -405,7 +425,7 @@ class Task:
             exchanges=tuple(self.outputs.commit_batches.exchanges)
             if self.outputs.commit_batches
             else (),
-            **self.pipeline.step_times.position_fields(),
+            **self.time.step_times.position_fields(),
             **self.progress.position_fields(),
             **self.holds.position_fields(),
         )
@@ -419,7 +439,6 @@ class Task:
         self.holds.written()
         self._stamp.number += 1
         self.progress.written(position, now_s)
-        self.is_loaded = self.is_loaded or not self.inputs.is_loading
 
     def announce(self) -> None:
         """Force a commit even without input, to publish the task's owner and producer."""
@@ -447,36 +466,24 @@ class Task:
         for store in self.stores.values():
             store.close()
 
-    # What its steps ask
+    # Operator chains
 
     def bind_rows(
         self, table: StoreNode, steps: Collection[Node]
     ) -> Callable[[Sequence[Any]], None]:
         """The function that hands updates of a table to some of the steps after it."""
         chain = compile_rows(self.sub_topology, table, steps)
-        return self.pipeline.bind_replay(chain, table, "")
+        return self.pipeline.chains.bind_replay(chain, table, "")
 
-    def expects_records(self) -> bool:
-        """Whether in-flight records may still need the current rows of this task's tables."""
-        return self.is_loaded and self.progress.expects_loop_records
-
-    def time_before_loop(self, step: Node) -> int:
-        """The time that a step's records have reached, if the task's time waits for its results."""
-        return self.progress.watermarks.time_before_loop(step)
-
-    def why_late(self, time_ms: int) -> Lateness:
-        """The likely reason why a record with this time is late."""
-        return self.progress.hindrances.why_late(time_ms)
-
-    def time_arguments(self, chain: OperatorChain, topic: str) -> dict[str, Any]:
+    def _time_arguments(self, chain: OperatorChain, topic: str) -> dict[str, Any]:
         """What generated code needs to keep and check time. `topic`: its input; "" after a stage."""
         arguments: dict[str, Any] = self.progress.time_functions(topic)
-        arguments["set_aside"] = self.times.set_aside
+        arguments["set_aside"] = self.time_checks.set_aside
         arguments["version"] = lambda: (self.stream_time_ms, self._stamp.number)
         for parameter, written in chain.clocks.items():
             arguments[parameter] = self.progress.watermarks.sent[written.name]
         for parameter, owner in chain.aheads.items():
-            arguments[parameter] = self.times.ahead_check(owner)
+            arguments[parameter] = self.time_checks.ahead_check(owner)
         for parameter, step in chain.units.items():
-            arguments[parameter] = self.times.unit_check(step)
+            arguments[parameter] = self.time_checks.unit_check(step)
         return arguments

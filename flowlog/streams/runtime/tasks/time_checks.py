@@ -86,17 +86,20 @@ class AheadCheck:
         wall_ms = self._task.wall_clock()
         stream_ms = max(clock_ms, self.stream_ms)
         self.limit_ms = self.horizon.limit_ms(stream_ms=stream_ms, wall_ms=wall_ms)
-        if time_ms <= max(self.limit_ms, task.times.input.limit_ms):
+        if time_ms <= max(self.limit_ms, task.time_checks.input.limit_ms):
             self.latest_ms = max(self.latest_ms, time_ms)
             return time_ms, False
         known_ms = self._known_ms(stream_ms)
         if known_ms < 0 and self.horizon.first_ms is None:
-            firsts = (peer.times.checks[self._name].horizon.first_ms for peer in task.times.peers())
+            firsts = (
+                peer.time_checks.checks[self._name].horizon.first_ms
+                for peer in task.time_checks.peers()
+            )
             self.horizon.first_ms = next(filter(None, firsts), None)
         moved_ms = self.horizon.judge(time_ms, stream_ms=known_ms, wall_ms=wall_ms)
         if moved_ms is None:
             return clock_ms, True
-        if known_ms < 0 and task.times.is_reported(self._name):
+        if known_ms < 0 and task.time_checks.is_reported(self._name):
             if moved_ms < 0:
                 log.warning(_FIRST_AHEAD, task.app, _record_text(message, key), time_text(time_ms))
             else:
@@ -115,10 +118,12 @@ class AheadCheck:
 
         A device with a wrong clock may have a partition to itself, or be the first in it.
         """
-        peers = self._task.times.peers()
-        known_ms = max(stream_ms, *(peer.times.checks[self._name].stream_ms for peer in peers))
-        if known_ms < 0 and self is self._task.times.input:
-            waiting = (time_ms for peer in peers for time_ms in peer.times.waiting_ms())
+        peers = self._task.time_checks.peers()
+        known_ms = max(
+            stream_ms, *(peer.time_checks.checks[self._name].stream_ms for peer in peers)
+        )
+        if known_ms < 0 and self is self._task.time_checks.input:
+            waiting = (time_ms for peer in peers for time_ms in peer.time_checks.waiting_ms())
             return next((time_ms for time_ms in waiting if 0 <= time_ms <= self.limit_ms), -1)
         return known_ms
 
@@ -176,10 +181,12 @@ class UnitCheck:
         if time_ms % DAY_MS == 0 or not unit_advice(time_ms):
             return False
         if self._is_step:
-            times = self._task.times
+            times = self._task.time_checks
             is_first = times.checks[self._name].stream_ms < 0 and times.input.stream_ms >= MODERN_MS
             return is_first and is_in_seconds(time_ms, near_ms=written_ms, within_ms=30 * YEAR_MS)
-        is_first = all(peer.times.input.stream_ms < 0 for peer in self._task.times.peers())
+        is_first = all(
+            peer.time_checks.input.stream_ms < 0 for peer in self._task.time_checks.peers()
+        )
         return is_first and time_ms * 1000 < self._task.wall_clock() + 5 * YEAR_MS
 
 

@@ -49,7 +49,7 @@ class SourceHold(TaskHold):
             )
             tables = [stage for stage in pipeline.operator_stages if stage.node in way.tables]
             pipeline.transactions[topic] = TransactionInput(
-                task.outputs, way.exchanges, tables, lambda stage: pipeline.time_of(stage.node)
+                task.outputs, way.exchanges, tables, lambda stage: pipeline.time.time_of(stage.node)
             )
 
     def flush(self) -> None:

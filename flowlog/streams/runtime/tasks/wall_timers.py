@@ -30,7 +30,7 @@ class WallTimers:
         """`names`: of the app and the task, for the log."""
         self._names = names
         self._pipeline = pipeline
-        self._has_timers = pipeline.has_wall_timers
+        self._has_timers = pipeline.time.has_wall_timers
         self._waits_for = waits_for
         self._wall_clock = wall_clock
         self._reached_ms = wall_clock()

@@ -101,7 +101,7 @@ def test_a_step_ends_when_its_task_has_to_wait(start):
 def test_a_task_that_is_not_loaded_or_has_no_offset_replays_nothing(start):
     app = Failing(start)
     app.ask(*app.letters)
-    app.run.task.is_loaded = False
+    app.run.task.progress.is_loaded = False
     app.run.task.next_offsets.clear()
     assert (app.due(), app.job.need(app.hold)) == ({}, None)
 
@@ -255,7 +255,7 @@ def test_a_letter_whose_results_are_written_leaves_nothing_to_do(start):
 
 def test_the_chain_of_a_step_is_compiled_once(start):
     app = Failing(start)
-    bind = spy(app.run.task.pipeline, "bind_replay")
+    bind = spy(app.run.task.pipeline.chains, "bind_replay")
     outcomes = [app.outcome(one) for one in (app.letters[0], early(app.letters[1]))]
     assert (outcomes, app.calls, bind.call_count) == ([("replayed", "")] * 2, [1, 1], 1)
 

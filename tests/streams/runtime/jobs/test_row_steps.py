@@ -286,7 +286,7 @@ def test_only_a_live_version_that_may_write_takes_a_resync(start, monkeypatch, r
 
 def test_a_resync_waits_for_a_table_that_is_complete_and_for_an_offset(start):
     resync = Resyncing(with_rows(start), Resync("seen"))
-    resync.run.task.is_loaded = False
+    resync.run.task.progress.is_loaded = False
     assert resync.need() is None
     resync.run.task.next_offsets.clear()
     assert (resync.need(), resync.job.need(resync.hold)) == ([], None)

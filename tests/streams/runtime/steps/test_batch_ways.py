@@ -24,7 +24,7 @@ from flowlog.streams.operators.partial_aggregates import (
     PARTIAL_AGGREGATE_HEADER,
     read_partial_aggregate,
 )
-from flowlog.streams.runtime.steps import batch_ways, pipeline
+from flowlog.streams.runtime.steps import batch_ways, chains
 from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.stored.changelog import INPUTS_KEY
@@ -169,7 +169,7 @@ def comparable(message):
 
 
 def plain_outcome(app, seed):
-    with patch.object(pipeline, "plan_batches", lambda *_: None):
+    with patch.object(chains, "plan_batches", lambda *_: None):
         return outcome(app, seed)
 
 
