@@ -301,5 +301,5 @@ def _is_of_sink(topic: str, image: MetadataImage) -> bool:
     if has_retention or not topic.endswith("-sink"):
         return False
     logs = (known.name for known in image.topics.values() if known.name.endswith(DEFINITION_SUFFIX))
-    apps = (name_and_version(log.removesuffix(DEFINITION_SUFFIX))[0] for log in logs)
+    apps = (name_and_version(log.removesuffix(DEFINITION_SUFFIX)).name for log in logs)
     return any(topic.removesuffix("-sink").startswith(f"{app}-") for app in apps)

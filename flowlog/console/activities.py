@@ -68,7 +68,7 @@ class Activities:
                 own.add(json.loads(answer)["app"])
         groups = sample.read_groups()
         apps = {name: group for name, group in groups.items() if group.is_app or name in own}
-        known = tuple(f"{name_and_version(name)[0]}." for name in apps)
+        known = tuple(f"{name_and_version(name).name}." for name in apps)
         others = [name for name in groups if not name.startswith(known)]
         with suppress(ClientError):  # A silent coordinator must not hide the other apps.
             for name in connector_workers(admin_of(self._cluster), others):
@@ -137,7 +137,7 @@ class Activities:
 def _without_steps(app: str, groups: Mapping[str, GroupSample]) -> GroupSample:
     """An app with only connectors has no group of its own. Its lag is that of its sinks."""
     own = [
-        group for name, group in groups.items() if name.startswith(f"{name_and_version(app)[0]}.")
+        group for name, group in groups.items() if name.startswith(f"{name_and_version(app).name}.")
     ]
     sinks = [group for group in own if group.summary.group_id.endswith("-sink")]
     is_known = all(sink.lag().lag is not None for sink in sinks)

@@ -18,7 +18,7 @@ def find_tables(cluster: Cluster) -> tuple[dict[tuple[str, str], tuple[str, str]
         return {(kept.app, kept.name): (kept.app_id, kept.address) for kept in stored}, {}
     apps = [app for app in read_apps(admin_of(cluster)) if app.workers]
     live = live_names(admin_of(cluster), [app.app for app in apps])
-    named = {app.app: app for app in apps if name_and_version(app.app)[1] > 1}
+    named = {app.app: app for app in apps if name_and_version(app.app).version > 1}
     named |= {live[app.app]: app for app in apps if app.app in live}
     addresses = {
         (name, table.name): (app.app, worker.address)

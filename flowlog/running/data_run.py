@@ -84,7 +84,7 @@ class DataRun:
         self._topology = app.topology()
         self._folder = folder
         self.record_dir = folder.path / "code"
-        name = name_and_version(app.topology().app)[0]
+        name = name_and_version(app.topology().app).name
         self.record_file = RecordFile(self.record_dir, name)
         files.keep_in(self.record_dir, name)
         files.watch()

@@ -60,7 +60,7 @@ class DevTargets:
         self._app = app
         self._admin = admin
         self._ask = ask
-        self._record_file = RecordFile(record_dir, name_and_version(app.topology().app)[0])
+        self._record_file = RecordFile(record_dir, name_and_version(app.topology().app).name)
         self.earlier = EarlierRows(admin, app.topology(), record_dir)
         self._unfinished = DataFolder.named(record_dir.parent).unfinished_run
         self._sinks = [

@@ -97,7 +97,7 @@ class EarlierRows:
             self._own_ids = {*self._current_ids(), *(self._own.sink_ids if self._own else ())}
         self._record_file: RecordFile | None = None
         if record_dir is not None:
-            self._record_file = RecordFile(record_dir, name_and_version(topology.app)[0])
+            self._record_file = RecordFile(record_dir, name_and_version(topology.app).name)
             record = self._record_file.read()
             # A recompute notes the ids of whole runs too, but a later such run writes under them again.
             self._own_ids |= {*(record.sink_ids if record else ())} - {*self._whole_ids}

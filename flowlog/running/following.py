@@ -53,7 +53,7 @@ class Following:
         self, admin: Admin, topology: Topology, record_dir: Path, *, keeps_state: bool = False
     ) -> None:
         """`keeps_state`: no recompute will follow, so the worker goes on as on a cluster."""
-        app = name_and_version(topology.app)[0]
+        app = name_and_version(topology.app).name
         self.record_file = RecordFile(record_dir, app)
         self._data_folder = record_dir.parent
         self._data_argument = shlex.quote(shown_path(str(record_dir.parent)))

@@ -143,7 +143,7 @@ class Catalog:
     def table_named_like(self, topic: str) -> str:
         """An app's table that has the topic's name, as it is typed; "" if there is none."""
         apps = self._published.apps_with_table(topic)
-        return as_typed(name_and_version(apps[0])[0], topic) if apps else ""
+        return as_typed(name_and_version(apps[0]).name, topic) if apps else ""
 
     def forget_tables(self) -> bool:
         """Have the tables of apps read again. Returns whether there were any."""
@@ -192,7 +192,7 @@ class Catalog:
             return self._open_topic(name if name in topics else topics[0], text)
         tables = [] if topics else self._tables(name, None)
         tables = [
-            candidate for candidate in tables if name_and_version(candidate[0])[1] == 1
+            candidate for candidate in tables if name_and_version(candidate[0]).version == 1
         ] or tables
         if len(tables) == 1:
             return self._open_table((MAIN, name), tables[0])
@@ -243,7 +243,7 @@ class Catalog:
         """A view with windows is known by their changelog, also if it is a stream or has no worker."""
         changelog = re.compile(rf"(?i)(.+)-({re.escape(name)})-windows-\d+-changelog")
         for found in filter(None, map(changelog.fullmatch, self.topic_names)):
-            owner = name_and_version(found[1])[0]
+            owner = name_and_version(found[1]).name
             view = found[2]
             if app is not None and app.lower() != owner.lower():
                 continue

@@ -28,7 +28,7 @@ def rebuild_hint(app: str, cheaper: str = "") -> str:
     """How to get to a rebuild, after a cheaper remedy if there is one. `app`: the live version's id."""
     return (
         f"{f'{cheaper}. Or, to' if cheaper else 'to'} recompute: start the previous code if no worker"
-        f" runs, then give the new code version={name_and_version(app)[1] + 1} and run flowlog app rebuild"
+        f" runs, then give the new code version={name_and_version(app).version + 1} and run flowlog app rebuild"
     )
 
 

@@ -87,7 +87,7 @@ def _versioned_files(files: FileSystem, directory: str) -> Iterator[tuple[str, s
         for entry in sorted(files.list_dir(directory), key=lambda entry: entry.name):
             if not entry.is_directory:
                 parsed = names.parse(entry.name)
-                newest[parsed[1] if parsed else entry.name] = entry.name
+                newest[parsed.suffix if parsed else entry.name] = entry.name
             elif names.parse_directory_name(entry.name):
                 folders.append(entry.name)
     yield from ((f"{directory}/{name}", kind) for kind, name in newest.items())

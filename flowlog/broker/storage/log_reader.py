@@ -519,10 +519,10 @@ def _find_first_at(
 
 def _start_offset(segment: LogSegment, timestamp_ms: int) -> int:
     """An offset before which every timestamp is less than `timestamp_ms`."""
-    entry = segment.indexes()[1].entry_before(timestamp_ms)
+    entry = segment.indexes().times.entry_before(timestamp_ms)
     if entry is not None and not segment.has_time(*entry):
         segment.rebuild_wrong_indexes()
-        entry = segment.indexes()[1].entry_before(timestamp_ms)
+        entry = segment.indexes().times.entry_before(timestamp_ms)
     return segment.base_offset if entry is None else entry[1]
 
 

@@ -153,7 +153,9 @@ def find_lost(
 
 
 def _found(names: dict[str, DirEntry]) -> list[ClosedSegment]:
-    bases = sorted(p[0] for name in names if (p := parse(name)) is not None and p[1] == LOG)
+    bases = sorted(
+        parsed.offset for name in names if (parsed := parse(name)) and parsed.suffix == LOG
+    )
     return [
         ClosedSegment(
             base,
@@ -184,7 +186,7 @@ def _read_notes(files: FileSystem, directory: str, names: dict[str, DirEntry]) -
         parsed = parse(name)
         if parsed is None:
             continue
-        base_offset = parsed[0]
+        base_offset = parsed.offset
         size_bytes, noted_ms = _read_note(files, f"{directory}/{name}")
         entry = names.get(file_name(base_offset, LOG))
         if entry is None or entry.size_bytes < size_bytes:

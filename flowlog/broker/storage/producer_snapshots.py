@@ -146,7 +146,9 @@ class SnapshotStore:
     def of(cls, files: FileSystem, directory: str, names: Iterable[str]) -> SnapshotStore:
         parsed = (parse(name) for name in names)
         offsets = (
-            parts[0] for parts in parsed if parts is not None and parts[1] == PRODUCER_SNAPSHOT
+            parts.offset
+            for parts in parsed
+            if parts is not None and parts.suffix == PRODUCER_SNAPSHOT
         )
         return cls(files, directory, offsets)
 

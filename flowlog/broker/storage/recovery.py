@@ -249,11 +249,13 @@ class LogRecovery:
 
     def _remove_leftovers(self, names: dict[str, DirEntry]) -> None:
         """Drop half-made files and indexes without a log."""
-        bases = {parsed[0] for name in names if (parsed := parse(name)) and parsed[1] == LOG}
+        bases = {
+            parsed.offset for name in names if (parsed := parse(name)) and parsed.suffix == LOG
+        }
         for name in list(names):
             parsed = parse(name)
-            is_index = parsed and parsed[1] in SEGMENT_SUFFIXES and parsed[1] != LOST
-            is_orphan = parsed and is_index and parsed[0] not in bases
+            is_index = parsed and parsed.suffix in SEGMENT_SUFFIXES and parsed.suffix != LOST
+            is_orphan = parsed and is_index and parsed.offset not in bases
             if is_orphan or name.endswith(LEFTOVER_SUFFIXES):
                 self._environment.files.remove(f"{self._directory}/{name}")
                 del names[name]
@@ -276,9 +278,9 @@ class LogRecovery:
 
     def _load_segments(self, names: dict[str, DirEntry]) -> SegmentList:
         logs = sorted(
-            (parsed[0], entry)
+            (parsed.offset, entry)
             for name, entry in names.items()
-            if (parsed := parse(name)) and parsed[1] == LOG
+            if (parsed := parse(name)) and parsed.suffix == LOG
         )
         if not logs:
             self._is_new = True

@@ -313,7 +313,7 @@ def grant_dlq_command(
         app = topology.app
         inputs = named_topics(topology)
         named |= topology.dead_letter_topics
-    name = name_and_version(checked_name(app, "app"))[0]
+    name = name_and_version(checked_name(app, "app")).name
     _, inputs = _versions_and_inputs(name, inputs, options.current())
     acls = [
         acl
@@ -341,7 +341,7 @@ def _versions_and_inputs(
     cluster = chosen.cluster()
     inputs = set(named)
     groups = [group.group_id for group in list_groups(cluster)]
-    versions = {name, *(group for group in groups if name_and_version(group)[0] == name)}
+    versions = {name, *(group for group in groups if name_and_version(group).name == name)}
     inputs |= {entry.topic for version in versions for entry in committed_entries(cluster, version)}
     if not inputs:
         chosen.note(
@@ -356,7 +356,7 @@ def _needs_of(app: str, chosen: options.Options) -> tuple[str, set[str], list[st
     from flowlog.streams.topology.graph.names import checked_name, name_and_version
 
     if not is_code(app):
-        return name_and_version(checked_name(app, "app"))[0], set(), []
+        return name_and_version(checked_name(app, "app")).name, set(), []
     topology = load_app(app).topology()
     prefixes = []
     for pattern in topology.patterns:
@@ -367,7 +367,7 @@ def _needs_of(app: str, chosen: options.Options) -> tuple[str, set[str], list[st
                 f"no ACL can express the pattern {pattern.name}: the app sees only the topics that "
                 "you allow with: flowlog acl add --operation Read --operation DescribeConfigs"
             )
-    return name_and_version(topology.app)[0], named_topics(topology), prefixes
+    return name_and_version(topology.app).name, named_topics(topology), prefixes
 
 
 def _admin() -> closing[AclAdmin]:

@@ -41,7 +41,7 @@ def diff_command(app: str, samples: int) -> None:
     """
     topology = load_app_with_login(app).topology() if ":" in app or app.endswith(".py") else None
     chosen = options.current()
-    name = name_and_version(topology.app if topology else app)[0]
+    name = name_and_version(topology.app if topology else app).name
     diff = diff_versions(admin_of(chosen.cluster()), name, topology, samples)
     parts = (
         ("tables", _COUNTS, [asdict(table) for table in diff.tables]),

@@ -80,7 +80,7 @@ def prepare_worker(
         raise
     admin = admin_of(options.current().cluster())
     topology = app.topology()
-    files.keep_in(link.record_dir, name_and_version(topology.app)[0])
+    files.keep_in(link.record_dir, name_and_version(topology.app).name)
     targets: DevTargets | None
     if link.role == "follow":
         _warm_up(app, admin)

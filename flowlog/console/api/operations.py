@@ -63,4 +63,4 @@ def diff(context: Context, is_cancelled: Callable[[], bool], app: Name) -> Versi
 def _name_of(context: Context, app: str) -> str:
     """Raises APP_NOT_FOUND, as the routes of tables do, unless the login can see the app."""
     context.activities.group_of(context.sampler.latest(), app)
-    return name_and_version(app)[0]
+    return name_and_version(app).name

@@ -35,6 +35,13 @@ class Stamp(NamedTuple):
         return cls(status.st_size, status.st_mtime_ns, status.st_ctime_ns)
 
 
+class FoundFile(NamedTuple):
+    """A file as the last listing has found it."""
+
+    path: str
+    stamp: Stamp
+
+
 class ForgottenFile(NamedTuple):
     """The record of a file that has been missing for long, to know it if it comes back."""
 

@@ -43,7 +43,7 @@ from .open_file import (
     explained_errors,
     is_open_for_writing,
 )
-from .positions import EARLIER_FILES, ForgottenFile, Position, Stamp, is_unread
+from .positions import EARLIER_FILES, ForgottenFile, FoundFile, Position, Stamp, is_unread
 from .table import FileTable
 
 OPEN_LINE_FACTOR: Final = 5
@@ -77,7 +77,7 @@ class FolderReader:
         self._is_quiet = is_quiet
         self._warnings = ProblemWarnings(run.report_unreadable)
         self._positions = msgspec.convert(dict(run.positions), dict[str, Position])
-        self._found: dict[str, tuple[str, Stamp]] = {}
+        self._found: dict[str, FoundFile] = {}
         """The path and the stamp of each file of the last listing, in the order in which they are read."""
         self._earlier = set[str]()
         """As of that listing, the files before one that was read."""
@@ -189,7 +189,8 @@ class FolderReader:
         listed = self._reading.pattern.find(problems)
         earlier_names = set(self._found)
         self._found = {
-            path_text(path): (path, Stamp.of(listed[path])) for path in in_reading_order(listed)
+            path_text(path): FoundFile(path, Stamp.of(listed[path]))
+            for path in in_reading_order(listed)
         }
         moves = self._stored(
             positions_after_move(
@@ -205,7 +206,7 @@ class FolderReader:
 
     def _report_vanished(self, new_names: set[str]) -> None:
         """Report the files that were ready to be read, and were removed before their turn."""
-        new_times = {self._found[name][1].modified_ns for name in new_names}
+        new_times = {self._found[name].stamp.modified_ns for name in new_names}
         for name, stamp in self._vanished.items():
             is_known = name in self._found or name in self._positions
             is_renamed = stamp.modified_ns in new_times
@@ -229,7 +230,7 @@ class FolderReader:
         return [
             SourceChange(name, "gone", position.rows)
             for name, position in self._positions.items()
-            if name not in self._found or not self._found[name][1].size
+            if name not in self._found or not self._found[name].stamp.size
         ]
 
     def _report_missing(self) -> None:
@@ -240,12 +241,12 @@ class FolderReader:
 
     def _is_read(self, name: str) -> bool:
         known = self._positions.get(name)
-        return known is not None and known.is_done and known.stamp == self._found[name][1]
+        return known is not None and known.is_done and known.stamp == self._found[name].stamp
 
     def _reason_to_leave(self, name: str) -> str | None:
         """Why the file is set aside; None if it is not."""
         stamp, reason = self._set_aside.get(name, (None, ""))
-        return reason if stamp == self._found[name][1] else None
+        return reason if stamp == self._found[name].stamp else None
 
     def _waits(self, name: str, problems: Problems) -> bool:
         """Whether a file, as it was listed, is unread, and has not turned out to be unreadable."""
@@ -262,7 +263,7 @@ class FolderReader:
         names = list(self._found)
         read = (index for index, name in enumerate(names) if name in known and known[name].rows)
         self._earlier = set(names[: max(read, default=0)])
-        times = {self._found[name][1].modified_ns for name in names if not self._is_read(name)}
+        times = {self._found[name].stamp.modified_ns for name in names if not self._is_read(name)}
         missing = (
             position
             for name, position in known.items()
@@ -417,7 +418,7 @@ class FolderReader:
         """
         known = {name: self._positions[name].stamp for name in self._found.keys() & self._positions}
         changed = [
-            name for name in known if known[name].modified_ns != self._found[name][1].modified_ns
+            name for name in known if known[name].modified_ns != self._found[name].stamp.modified_ns
         ]
         moved = [*missing, *changed]
         self._rewritten = set()
@@ -595,7 +596,7 @@ class FolderReader:
         ]:
             if not any(self._waits(name, problems) for name in unready):
                 reason = f"the table's file {unready[0]} has to be read first"
-                problems.update((files[name][0], reason) for name in self._rewritten)
+                problems.update((files[name].path, reason) for name in self._rewritten)
             return
         yield Chunk()  # It commits the earlier chunks.
         table = FileTable(self._reading, self._run.table, files, self._rewritten)
@@ -605,14 +606,14 @@ class FolderReader:
         row_count = 0 if has_others else sum(self._positions[name].rows for name in files)
         try:
             with (
-                noting_problem(files[min(self._rewritten)][0], problems),
+                noting_problem(files[min(self._rewritten)].path, problems),
                 suppress(FileChangedError),
             ):
                 records = table.changes(row_count)
                 yield Chunk(records, self._stored(dict(table.positions)), table.bad_rows)
         except (EOFError, ConnectorError) as error:
             reason = f"{error}. The table keeps its rows"
-            self._set_aside |= {name: (files[name][1], reason) for name in self._rewritten}
+            self._set_aside |= {name: (files[name].stamp, reason) for name in self._rewritten}
 
     def _warn(self, message: str, *arguments: object) -> None:
         if not self._is_quiet:

@@ -14,7 +14,7 @@ from flowlog.streams.connectors.corrections import SourceTable
 from flowlog.streams.connectors.protocols import BadRow, ConnectorError
 
 from .open_file import OpenFile, Reading, explained_errors
-from .positions import Position, Stamp
+from .positions import FoundFile, Position
 
 _KEPT: Final = (
     "%s was saved, but the table keeps %s that none of its files has. They may come from a file that"
@@ -34,7 +34,7 @@ class FileTable:
         self,
         reading: Reading,
         table: SourceTable,
-        files: Mapping[str, tuple[str, Stamp]],
+        files: Mapping[str, FoundFile],
         saved: Collection[str],
     ) -> None:
         self._reading = reading

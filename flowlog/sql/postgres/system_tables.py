@@ -389,7 +389,7 @@ def _relations(
         return number
 
     schemas = {name: oid(name) for name in dict(places)} | {MAIN: 2200}
-    plain = {name for name in schemas if name_and_version(name)[1] == 1}
+    plain = {name for name in schemas if name_and_version(name).version == 1}
     counts = Counter(name.lower() for schema, name in places if schema in plain)
 
     def is_visible(schema: str, name: str) -> bool:

@@ -47,7 +47,7 @@ def read_inactive(admin: Admin, app: str) -> dict[str, InactiveVersion]:
     """The inactive versions of the app that has this application id; none if the ACLs hide its
     versions.
     """
-    name = name_and_version(app)[0]
+    name = name_and_version(app).name
     try:
         return inactive_versions(name, VersionLog(admin, name).refresh(), admin.clock.now_ms())
     except ClientError as error:
@@ -62,7 +62,7 @@ def inactive_among(admin: Admin, groups: Collection[str]) -> dict[str, InactiveV
     It asks only about the apps that have several of these groups.
     """
     inactive: dict[str, InactiveVersion] = {}
-    for name, count in Counter(name_and_version(group)[0] for group in groups).items():
+    for name, count in Counter(name_and_version(group).name for group in groups).items():
         if count > 1:
             inactive |= read_inactive(admin, name)
     return inactive

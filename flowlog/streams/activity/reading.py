@@ -61,7 +61,7 @@ def connector_workers(admin: Admin, groups: Iterable[str], app: str = "") -> dic
     """By app, the addresses of the workers that have connectors. With `app`, it asks only its groups."""
     addresses: dict[str, set[str]] = {}
     for group in groups:
-        if is_connector_group(group) and group.startswith(name_and_version(app)[0]):
+        if is_connector_group(group) and group.startswith(name_and_version(app).name):
             for member in admin.members(group):
                 if worker := worker_of(member.client_id):
                     addresses.setdefault(worker[0], set()).add(worker[1])

@@ -27,7 +27,7 @@ def table_right(app: str, table: str) -> NeededRight:
     Each rebuild gives that topic a new name. Its name in version 1 stands for all versions, even
     if no such topic exists.
     """
-    name = name_and_version(app)[0]
+    name = name_and_version(app).name
     return NeededRight(
         Operation.READ,
         Resource.TOPIC,
@@ -39,7 +39,7 @@ def table_right(app: str, table: str) -> NeededRight:
 
 def events_right(app: str, aggregate: str) -> NeededRight:
     """The right to see a key's history: Read on the events, which belong to all versions of the app."""
-    topic = f"{name_and_version(app)[0]}-{aggregate}-events"
+    topic = f"{name_and_version(app).name}-{aggregate}-events"
     return NeededRight(Operation.READ, Resource.TOPIC, topic)
 
 
@@ -51,7 +51,7 @@ def secrets_right(secrets_topic: str) -> NeededRight:
 def grant_dlq_command(app: str, topics: Iterable[str] = (), *, may_replay: bool = False) -> str:
     """The command that grants all rights for dead letters at once. `app`: its id or its code."""
     others = sorted(set(topics) - {dlq_topic(app)})
-    words = [name_and_version(app)[0], *(f"--topic={topic}" for topic in others)]
+    words = [name_and_version(app).name, *(f"--topic={topic}" for topic in others)]
     words += ["--replay"] if may_replay else []
     return f"flowlog acl grant-dlq {shlex.join(words)} --user {ANY_USER}"
 

@@ -140,7 +140,7 @@ class FeedGuard:
             name, version = name_and_version(live.app)
             raise StateError(
                 f"version {version} of {name} has taken over from version"
-                f" {name_and_version(before.app)[1]}, and has its own rows of table {self._table.name}",
+                f" {name_and_version(before.app).version}, and has its own rows of table {self._table.name}",
                 code="APP_REPLACED",
                 hint="start the feed again, with snapshot=True; it then follows the live version",
             )

@@ -19,6 +19,7 @@ from flowlog.streams.state.entry import (
     PendingWrites,
     pack_value,
     unpack_value,
+    without_timestamp,
 )
 from flowlog.streams.state.spilled_times import SpilledTimes
 from flowlog.streams.state.store import Change, Store
@@ -188,4 +189,4 @@ class Schedule(Operator):
 
 
 def _unpack(stored: bytes) -> tuple[int, bytes]:
-    return unpack_value(unpack_value(stored)[1])
+    return unpack_value(without_timestamp(stored))

@@ -219,7 +219,7 @@ class _LiveRows(Rows):
         query = self._query
         last = self._last_row
         tables.prepare(query.table, options)
-        has_windows = tables.node(query.table)[1].window is not None
+        has_windows = tables.placed(query.table).node.window is not None
         self._is_by_key &= not (has_windows or tables.shows_answers(query.table))
         if last is not None:
             if not self._is_by_key:

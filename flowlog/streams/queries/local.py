@@ -23,7 +23,7 @@ from flowlog.streams.errors import MixedAnswersError, NotHereError, StateError, 
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.topology.graph.nodes import StoreNode
-from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+from flowlog.streams.topology.topology import PlacedStore, SubTopology, TaskId, Topology
 
 from .event_index import find_events
 from .key_places import SAMPLE, KeyPlaces
@@ -234,7 +234,7 @@ class LocalTables:
         self, write: Write, table: str, keys: Collection[bytes] | None, wait_s: float
     ) -> Future[None]:
         """See `QueryService.await_write`."""
-        self.node(table)
+        self.placed(table)
         if self.start_wait is None:
             raise NotHereError("no worker runs here, so the table gets no writes")
         if keys is None:
@@ -257,7 +257,7 @@ class LocalTables:
 
     def scan_here(self, query: Query, *, after: Cursor | None = None) -> Rows:
         """The rows of all partitions that are here."""
-        sub_topology, _ = self.node(query.table)
+        sub_topology, _ = self.placed(query.table)
         partitions = [
             task.partition
             for task in list(self._host.running().values())
@@ -274,8 +274,8 @@ class LocalTables:
         """The next rows of one partition. Raises as `find`."""
         return self._reader(options, query.table)(query, partition)
 
-    def node(self, table: str) -> tuple[SubTopology, StoreNode]:
-        """The table of that name.
+    def placed(self, table: str) -> PlacedStore:
+        """The table of that name, with its sub-topology.
 
         Raises:
             StateError: there is none.
@@ -291,7 +291,7 @@ class LocalTables:
         return placed_store
 
     def _partitions(self, table: str) -> range:
-        return range(self._host.partition_count(self.node(table)[0]))
+        return range(self._host.partition_count(self.placed(table).sub_topology))
 
     def _reader(self, options: ReadOptions, table: str) -> Read:
         """What reads the partitions for one query."""
@@ -316,7 +316,7 @@ class LocalTables:
         Raises:
             NotHereError: the partition is not local, or cannot be scanned just now.
         """
-        sub_topology, node = self.node(query.table)
+        sub_topology, node = self.placed(query.table)
         task_id = TaskId(sub_topology.number, partition)
         task = self._host.running().get(task_id)
         if task is not None and task.is_loaded and not task.serves(query.table):
@@ -349,7 +349,7 @@ class LocalTables:
         return replace(page, events=events)
 
     def _last_answer_of(self, table: str) -> StoreSnapshot | None:
-        task = self._host.running().get(TaskId(self.node(table)[0].number, 0))
+        task = self._host.running().get(TaskId(self.placed(table).sub_topology.number, 0))
         return None if task is None else task.last_answer_of(table)
 
     def _keeps_snapshot(self, query: Query) -> bool:
@@ -374,7 +374,7 @@ class LocalTables:
 
     def _partitions_of(self, table: str, key: bytes) -> list[int]:
         """Where the key may be, the likeliest first."""
-        sub_topology, node = self.node(table)
+        sub_topology, node = self.placed(table)
         count = self._host.partition_count(sub_topology)
         places = self._places.get(table)
         if places is None or places.partition_count != count:

@@ -135,7 +135,7 @@ class RoutedTables(LocalTables):
             raise NotHereError(
                 f"this is a worker of {self._worker.topology.app}, not {request.app}"
             )
-        sub_topology, node = self.node(request.query.table)
+        sub_topology, node = self.placed(request.query.table)
         has_moved = self._has_moved_from(request.topic_id, sub_topology)
         if not has_moved and ids_differ(request.topic_id, self._topic_id(sub_topology)):
             raise NotHereError(f"this worker of {request.app} is connected to another cluster")
@@ -173,7 +173,7 @@ class RoutedTables(LocalTables):
         topology = self._worker.topology
         if not topic_id or not (name := topology.outboxes.get(sub_topology.sources[0].topic.name)):
             return False
-        return topic_id == self._topic_id(self.node(name)[0])
+        return topic_id == self._topic_id(self.placed(name).sub_topology)
 
     def _read_keys(self, table: str, keys: Mapping[int, list[bytes]]) -> list[Page]:
         """A page for each of these partitions that can be read here."""
@@ -189,7 +189,7 @@ class RoutedTables(LocalTables):
 
     def _places_of(self, table: str, key: bytes, options: ReadOptions) -> Places:
         """Where to ask for a key. Whatever this process may read itself is left to `find`."""
-        sub_topology, node = self.node(table)
+        sub_topology, node = self.placed(table)
         if window_of(node):
             return
         worker = self._worker
@@ -205,7 +205,7 @@ class RoutedTables(LocalTables):
 
     def _send_keys(self, route: Route, keys: dict[int, list[bytes]]) -> list[Page] | None:
         """See `SendKeys`."""
-        sub_topology, node = self.node(route.table)
+        sub_topology, node = self.placed(route.table)
         request = Forwarded(
             self._worker.topology.app,
             self._topic_id(sub_topology),
@@ -268,7 +268,7 @@ class RoutedTables(LocalTables):
                 has_refreshed = True
                 continue
             # Even a query that does not wait must notice that the cached owner is out of date.
-            task_id = TaskId(self.node(query.table)[0].number, partition)
+            task_id = TaskId(self.placed(query.table).sub_topology.number, partition)
             if has_refreshed or not owners.has_moved(task_id):
                 raise self._unavailable_error(options, query, partition, own_reason or answer)
             has_refreshed = True
@@ -280,7 +280,7 @@ class RoutedTables(LocalTables):
 
         `may_ask`: whether it may block to ask the cluster.
         """
-        task_id = TaskId(self.node(query.table)[0].number, partition)
+        task_id = TaskId(self.placed(query.table).sub_topology.number, partition)
         task = self._worker.running().get(task_id)
         owners = self._worker.owners
         place = f"partition {partition} of table {query.table!r}"
@@ -301,7 +301,7 @@ class RoutedTables(LocalTables):
         if standby is None:
             return None
         store, lag = standby
-        _, node = self.node(query.table)
+        _, node = self.placed(query.table)
         try:
             position = position_of_store(store, partition)
             if self._keeps_snapshot(query):
@@ -323,7 +323,7 @@ class RoutedTables(LocalTables):
         left_s: float,
     ) -> Page | str:
         """A page from the owner or from a remote standby, or the reason for failure."""
-        sub_topology, node = self.node(query.table)
+        sub_topology, node = self.placed(query.table)
         task_id = TaskId(sub_topology.number, partition)
         owners = self._worker.owners
         if owners.get(task_id) is None:
@@ -367,14 +367,14 @@ class RoutedTables(LocalTables):
             raise index_failure(page.index_failure)
         if not page.index_checksums:
             return "its worker runs a release of flowlog without indexes"
-        if has_other_index(self.node(query.table)[1], query, page):
+        if has_other_index(self.placed(query.table).node, query, page):
             return f"its worker has another definition of index {query.index}"
         return page
 
     def _unavailable_error(
         self, options: ReadOptions, query: Query, partition: int, reason: str
     ) -> TableMovingError:
-        sub_topology, _ = self.node(query.table)
+        sub_topology, _ = self.placed(query.table)
         kept = ", and no worker has a standby" if options.stale_ok else ""
         return TableMovingError(
             f"partition {partition} of table {query.table!r} is unavailable: {reason}{kept};"

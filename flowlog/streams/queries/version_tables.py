@@ -22,8 +22,7 @@ from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.graph.names import STAGED_SUFFIX, name_and_version, repartition_topic
-from flowlog.streams.topology.graph.nodes import StoreNode
-from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+from flowlog.streams.topology.topology import PlacedStore, SubTopology, TaskId, Topology
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.web.client import AccessError
 
@@ -77,7 +76,7 @@ class VersionTables(RoutedTables):
         try:
             owners = self._worker.owners
             partition = self._partitions_of(table, next(iter(keys)))[0] if keys else 0
-            task_id = TaskId(self.node(table)[0].number, partition)
+            task_id = TaskId(self.placed(table).sub_topology.number, partition)
         finally:
             if is_locked:
                 self._routing.release()
@@ -184,7 +183,7 @@ class OtherVersionTables(VersionTables):
         super().__init__(self._client, watch, live)
         self.owners = self._client.owners
         self._code = code
-        self._nodes: dict[str, tuple[SubTopology, StoreNode]] = {}
+        self._nodes: dict[str, PlacedStore] = {}
         self._listings: dict[str, tuple[TableListing, float]] = {}
         """By a worker's address, its tables and when it was asked for them."""
         # The listing decides whether the types fit. A worker takes a sender without types for an old one.
@@ -195,10 +194,12 @@ class OtherVersionTables(VersionTables):
         """The client's topology, in the form of `TableListing.graph`."""
         return self._code.describe()
 
-    def node(self, table: str) -> tuple[SubTopology, StoreNode]:
+    def placed(self, table: str) -> PlacedStore:
         if table not in self._nodes:
-            node = super().node(table)[1]
-            self._nodes[table] = SubTopology(self.owners.number_of(table), (), ()), node
+            node = super().placed(table).node
+            self._nodes[table] = PlacedStore(
+                SubTopology(self.owners.number_of(table), (), ()), node
+            )
         return self._nodes[table]
 
     def shows_answers(self, table: str) -> bool:
@@ -251,7 +252,9 @@ class OtherVersionTables(VersionTables):
 
     def other_code_error(self, action: str, *, hint: str) -> StateError:
         """The error for a call that needs this version's code. `action` follows "cannot"."""
-        is_older = name_and_version(self._code.app)[1] < name_and_version(self.live.app)[1]
+        is_older = (
+            name_and_version(self._code.app).version < name_and_version(self.live.app).version
+        )
         return StateError(
             f"{self._watch.both_versions(self.live)}, which cannot {action}",
             code="APP_REPLACED" if is_older else "APP_NOT_REBUILT",
@@ -276,13 +279,13 @@ class OtherVersionTables(VersionTables):
         subject = f"index {query.index} of table {query.table}"
         if all(index.name != query.index for index in listing.tables[query.table].indexes):
             raise self.misfit_error(subject, "the live version lacks it", "NO_SUCH_INDEX")
-        if self.node(query.table)[1].indexes[query.index].per_window:
+        if self.placed(query.table).node.indexes[query.index].per_window:
             windows = [window_in(graph, query.table) for graph in (listing.graph, self.own_graph)]
             if any(window | {"grace_ms": 0} != windows[0] | {"grace_ms": 0} for window in windows):
                 raise self.misfit_error(subject, "the table has other windows")
 
     def _checked_for_index(self, query: Query, page: Page) -> Page | str:
-        if has_other_index(self.node(query.table)[1], query, page):
+        if has_other_index(self.placed(query.table).node, query, page):
             subject = f"index {query.index} of table {query.table}"
             raise self.misfit_error(subject, "it has other fields or functions")
         return super()._checked_for_index(query, page)
@@ -305,7 +308,7 @@ class OtherVersionTables(VersionTables):
                     hint=f"an administrator can allow it: {table_right(self.live.app, table).command}",
                 )
             raise self.misfit_error(f"table {table}", "the live version lacks it", "NO_SUCH_TABLE")
-        sub_topology, node = self.node(table)
+        sub_topology, node = self.placed(table)
         if misfit := listing.misfit(node):
             raise self.misfit_error(f"table {table}", f"from its rows to this code, {misfit}")
         self._client.listed_counts[sub_topology.number] = listing.tables[table].partition_count

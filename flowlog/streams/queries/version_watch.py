@@ -131,7 +131,7 @@ class VersionWatch:
 
     def both_versions(self, live: LiveVersion) -> str:
         """The part of an error that names the live version and the client's."""
-        number = name_and_version(live.app)[1]
+        number = name_and_version(live.app).version
         return (
             f"version {number} of {self._name} is live, and this code has version"
             f" {self._own_version}"

@@ -127,6 +127,6 @@ class FormatGate:
                 "%s: all tasks run this release. Its formats begin in %s, and then workers of earlier"
                 " releases cannot return. To begin now: flowlog app finish-upgrade %s%s",
                 *(self._app, to_text(-(-left_ms // 60_000) * 60_000)),
-                *(name_and_version(self._app)[0], self._admin.settings.option),
+                *(name_and_version(self._app).name, self._admin.settings.option),
             )
         return False

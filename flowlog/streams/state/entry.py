@@ -80,6 +80,11 @@ def unpack_value(stored: bytes) -> tuple[int, bytes]:
     return timestamp_ms, stored[TIMESTAMP_BYTES:]
 
 
+def without_timestamp(stored: bytes) -> bytes:
+    """The value of the stored form."""
+    return stored[TIMESTAMP_BYTES:]
+
+
 def unpack_timestamps(packed: list[bytes]) -> tuple[int, ...]:
     """The reverse of `pack_timestamp`, for many at once."""
     return struct.unpack(f">{len(packed)}q", b"".join(packed))

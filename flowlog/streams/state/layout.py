@@ -13,7 +13,7 @@ from enum import Enum
 from itertools import chain
 from typing import Final, NamedTuple, Protocol
 
-from .entry import ChangelogRow, Flushed, unpack_value
+from .entry import ChangelogRow, Flushed, without_timestamp
 from .store import Store, prefix_end
 
 
@@ -187,7 +187,7 @@ class StoreLayout:
         if (owner := self.owner_of(row_key)) is not PARTITION:
             return owner in keys
         packing = self.packing_of(row_key)
-        owners = packing.owners(unpack_value(stored)[1]) if packing else ()
+        owners = packing.owners(without_timestamp(stored)) if packing else ()
         return any(self.partitioning_key(key) in keys for key in owners)
 
     def value_without(self, row_key: bytes, value: bytes, keys: Collection[bytes]) -> bytes | None:

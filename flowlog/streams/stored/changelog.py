@@ -14,7 +14,7 @@ import msgspec
 
 from flowlog.records.native import codec
 from flowlog.streams.formats import NewerFormatError
-from flowlog.streams.state.entry import pack_timestamp, unpack_value
+from flowlog.streams.state.entry import pack_timestamp, without_timestamp
 from flowlog.streams.state.store import NOTHING_EXPIRED, Store, StorePosition
 from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
@@ -112,7 +112,7 @@ class Restoring:
         rows = _latest_rows(messages)
         rows.pop(None, None)
         if (inputs := rows.pop(INPUTS_KEY, None)) is not None:
-            self._inputs = decode_inputs(unpack_value(inputs)[1])
+            self._inputs = decode_inputs(without_timestamp(inputs))
         if self._key_form is not None:
             rows = dict(zip(map(self._key_form.to_store, rows), rows.values(), strict=True))
         if self._log_form is not None:

@@ -327,7 +327,7 @@ def letters_of(app: str, records: Iterable[ReceivedRecord], replays: ReplayLog) 
         letter = Letter(
             place if record.topic == dlq_topic(app) else f"{record.topic}-{place}", record
         )
-        if name_and_version(letter.app or app)[0] == app:
+        if name_and_version(letter.app or app).name == app:
             by_identity.setdefault(letter.identity, replays.applied_to(letter))
     return list(by_identity.values())
 

@@ -311,15 +311,22 @@ class TransactionPlan:
         return {topic for group in groups if len(group) > 1 for topic in group}
 
 
+class PlacedStore(NamedTuple):
+    """A store, and the sub-topology whose tasks keep it."""
+
+    sub_topology: SubTopology
+    node: StoreNode
+
+
 class _Index:
     """Sub-topologies and their stores by name. Each task asks for some, and an app may have thousands."""
 
     def __init__(self, sub_topologies: Sequence[SubTopology]) -> None:
         self.readers: dict[str, SubTopology] = {}
         self.writers: dict[str, list[SubTopology]] = {}
-        self.stores = [(sub, node) for sub in sub_topologies for node in sub.stores]
+        self.stores = [PlacedStore(sub, node) for sub in sub_topologies for node in sub.stores]
         self.tables = {
-            node.name: (sub, node) for sub, node in reversed(self.stores) if node.is_table
+            store.node.name: store for store in reversed(self.stores) if store.node.is_table
         }
         self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
         self.gathered_tables = {
@@ -508,7 +515,7 @@ class Topology:
         """The topics of each sub-topology: partition p of all of them has to go to one worker."""
         return tuple(frozenset(sub.topics) for sub in self.sub_topologies if sub.topics)
 
-    def stores(self) -> Iterator[tuple[SubTopology, StoreNode]]:
+    def stores(self) -> Iterator[PlacedStore]:
         """All tables, with the sub-topology whose tasks keep them."""
         return iter(self._index.stores)
 
@@ -516,11 +523,11 @@ class Topology:
         """The names of the stores of each sub-topology."""
         return [[node.name for node in part.stores] for part in self.sub_topologies]
 
-    def tables(self) -> Iterator[tuple[SubTopology, StoreNode]]:
+    def tables(self) -> Iterator[PlacedStore]:
         """The stores that can be queried."""
-        return ((sub, node) for sub, node in self.stores() if node.is_table)
+        return (store for store in self.stores() if store.node.is_table)
 
-    def store(self, name: str) -> tuple[SubTopology, StoreNode] | None:
+    def store(self, name: str) -> PlacedStore | None:
         """The table of that name."""
         return self._index.tables.get(name)
 

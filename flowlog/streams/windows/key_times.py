@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.state.entry import without_timestamp
 from flowlog.streams.state.store import StoreReader
 
 from .keys import SPAN_BYTES, START_BYTES, SUFFIX_BYTES, split_store_key, unflagged
@@ -74,7 +74,7 @@ decode_key_time: Final = msgspec.msgpack.Decoder(KeyTime).decode
 
 def key_time_in(stored: bytes) -> KeyTime:
     """Decode the stored value of a key's row."""
-    return decode_key_time(unpack_value(stored)[1])
+    return decode_key_time(without_timestamp(stored))
 
 
 def read_key_time(store: StoreReader, key: bytes) -> KeyTime | None:
@@ -86,7 +86,7 @@ def read_key_time(store: StoreReader, key: bytes) -> KeyTime | None:
 def read_partition_times(store: StoreReader) -> PartitionTimes:
     if (stored := store.get(PARTITION_ROW)) is None:
         return PartitionTimes()
-    return msgspec.msgpack.decode(unpack_value(stored)[1], type=PartitionTimes)
+    return msgspec.msgpack.decode(without_timestamp(stored), type=PartitionTimes)
 
 
 def listed_prefix(key: bytes) -> bytes:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
-from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.state.entry import without_timestamp
 from flowlog.streams.state.layout import (
     PARTITION,
     Expiry,
@@ -70,7 +70,7 @@ def window_layout(window: WindowKind, state_format: str = "") -> StoreLayout:
     def waiting_keys(row_key: bytes, stored: bytes) -> Iterator[bytes]:
         """The change that waits may be a delete, or the growth of a session."""
         yield from own_key(row_key, stored)
-        yield from emitted_keys_in(unpack_value(stored)[1])
+        yield from emitted_keys_in(without_timestamp(stored))
 
     hidden = None
     others = [RowKind("waiting change", owner, Expiry.WHEN_DUE, HIDDEN_END, None, waiting_keys)]

@@ -21,7 +21,7 @@ class HistoryCheck:
 
     def check(self, rows):
         admin, tables = self._simulation.admin, self._simulation.tables
-        node, tasks = tables.node("accounts")[1], list(tables._host.running().values())
+        node, tasks = tables.placed("accounts").node, list(tables._host.running().values())
         indexer = EventIndexer(admin, lambda *name: self._stores[name], lambda: tasks)
         history = EventHistory(node, admin, lambda: admin.partition_counts()[node.events.topic])
         empty = {"version": 0, "state": {"paid": [], "received": []}}

@@ -143,7 +143,9 @@ def segment_files(files: ReadableFiles, path: str) -> list[tuple[int, str]]:
     """The base offset and path of each `.log` file, in order. Raises OSError."""
     parsed = ((names.parse(entry.name), entry.name) for entry in files.list_dir(path))
     return sorted(
-        (parts[0], f"{path}/{name}") for parts, name in parsed if parts and parts[1] == names.LOG
+        (parts.offset, f"{path}/{name}")
+        for parts, name in parsed
+        if parts and parts.suffix == names.LOG
     )
 
 

@@ -113,7 +113,7 @@ def complete_swaps(
     """
     names = {entry.name: entry for entry in entries}
     swaps = sorted(
-        (parsed[0], entry)
+        (parsed.offset, entry)
         for name, entry in names.items()
         if name.endswith(LOG + SWAP) and (parsed := parse(name.removesuffix(SWAP)))
     )
@@ -141,10 +141,10 @@ def _complete(
     logger.info("storage.compaction: completing %s", swap_path)
     for name in names:
         parsed = parse(name)
-        if parsed is None or parsed[1] not in SEGMENT_SUFFIXES:
+        if parsed is None or parsed.suffix not in SEGMENT_SUFFIXES:
             continue
-        is_old = parsed[1] in (OFFSET_INDEX, TIME_INDEX, LOST)
-        if base_offset < parsed[0] < next_offset or (parsed[0] == base_offset and is_old):
+        is_old = parsed.suffix in (OFFSET_INDEX, TIME_INDEX, LOST)
+        if base_offset < parsed.offset < next_offset or (parsed.offset == base_offset and is_old):
             with suppress(FileNotFoundError):
                 files.remove(f"{directory}/{name}")
     # A missing transaction index is never rebuilt, whereas a wrong one is detected.

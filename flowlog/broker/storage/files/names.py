@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import uuid
-from typing import Final
+from typing import Final, NamedTuple
 
 LOG: Final = ".log"
 OFFSET_INDEX: Final = ".index"
@@ -48,12 +48,19 @@ def file_name(offset: int, suffix: str) -> str:
     return f"{offset:020d}{suffix}"
 
 
-def parse(name: str) -> tuple[int, str] | None:
-    """(offset, suffix) of a name made by `file_name`, None for any other."""
+class FileName(NamedTuple):
+    """The parts of the name of a partition's file."""
+
+    offset: int
+    suffix: str
+
+
+def parse(name: str) -> FileName | None:
+    """The parts of a name made by `file_name`, None for any other."""
     match = _SEGMENT_FILE.fullmatch(name)
     if match is None or int(match[1]) >= 1 << 63:
         return None
-    return int(match[1]), match[2]
+    return FileName(int(match[1]), match[2])
 
 
 DELETED_SUFFIX: Final = "-delete"

@@ -96,11 +96,11 @@ class PartitionCheck:
             elif name.endswith((*LEFTOVER_SUFFIXES, SWAP)):
                 if not self._known.is_in_use:
                     yield Finding(path, None, "left over from an interrupted operation")
-            elif parsed is not None and parsed[1] == LOST:
-                log = file_name(parsed[0], LOG)
+            elif parsed is not None and parsed.suffix == LOST:
+                log = file_name(parsed.offset, LOG)
                 yield Finding(path, None, f"{log} has lost records: restore it from a backup")
-            elif parsed is not None and parsed[1] in SEGMENT_SUFFIXES:
-                if parsed[0] not in bases and not self._known.is_in_use:
+            elif parsed is not None and parsed.suffix in SEGMENT_SUFFIXES:
+                if parsed.offset not in bases and not self._known.is_in_use:
                     yield Finding(path, None, "belongs to no segment")
             elif name == RECOVERY_POINT:
                 continue  # A start ignores it unless it fits.
@@ -111,7 +111,7 @@ class PartitionCheck:
             ):
                 continue  # Belongs to the metadata log.
             elif name not in (EPOCH_CHECKPOINT, PARTITION_METADATA, CLUSTER_ID, REMOTE_PART) and (
-                parsed is None or parsed[1] not in PARTITION_SUFFIXES
+                parsed is None or parsed.suffix not in PARTITION_SUFFIXES
             ):
                 yield Finding(path, None, "is not a partition file")
 
@@ -176,7 +176,7 @@ class PartitionCheck:
     def _check_small(self, name: str) -> Iterator[Finding]:
         """Check a snapshot or transaction index; other files are checked elsewhere."""
         parsed = parse(name)
-        if parsed is None or parsed[1] not in (PRODUCER_SNAPSHOT, TRANSACTION_INDEX):
+        if parsed is None or parsed.suffix not in (PRODUCER_SNAPSHOT, TRANSACTION_INDEX):
             return
         path = f"{self._directory}/{name}"
         try:
@@ -185,13 +185,13 @@ class PartitionCheck:
             if not (self._known.is_in_use and isinstance(error, FileNotFoundError)):
                 yield _unreadable(path, error)
             return
-        if parsed[1] == TRANSACTION_INDEX:
-            yield from check_aborted(path, data, base_offset=parsed[0])
+        if parsed.suffix == TRANSACTION_INDEX:
+            yield from check_aborted(path, data, base_offset=parsed.offset)
             return
         end = self.log_end_offset
-        if end is not None and parsed[0] > end and not self._known.is_in_use:
+        if end is not None and parsed.offset > end and not self._known.is_in_use:
             yield Finding(path, None, f"is past the log's end, {end}")
-        yield from check_snapshot(path, data, end_offset=parsed[0])
+        yield from check_snapshot(path, data, end_offset=parsed.offset)
 
     def _check_end(self, bases: list[int]) -> Iterator[Finding]:
         end = self.log_end_offset
@@ -208,7 +208,9 @@ class PartitionCheck:
 
 def _bases(names: Iterable[str]) -> list[int]:
     """The base offsets of the segments, ascending."""
-    return sorted(p[0] for name in names if (p := parse(name)) is not None and p[1] == LOG)
+    return sorted(
+        parsed.offset for name in names if (parsed := parse(name)) and parsed.suffix == LOG
+    )
 
 
 def _unreadable(path: str, error: OSError) -> Finding:

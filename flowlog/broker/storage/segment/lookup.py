@@ -313,7 +313,7 @@ def verified_batches(segment: LogSegment, position: int) -> Iterator[Located]:
 
 
 def _seek(segment: LogSegment, offset: int) -> _Found | None:
-    position, last_offset = segment.indexes()[0].entry_for(offset)
+    position, last_offset = segment.indexes().offsets.entry_for(offset)
     next_offset = segment.base_offset
     for located in segment.headers(position):
         header = located.header
@@ -358,7 +358,7 @@ def _check_gap(segment: LogSegment, start_offset: int, end: int) -> None:
 
     No batch holds `start_offset`: compaction leaves such gaps, but so does a damaged header.
     """
-    position = segment.indexes()[0].position_for(start_offset)
+    position = segment.indexes().offsets.position_for(start_offset)
     if not segment.checked.covers(position, end):
         RangeCheck.of(segment, position, end, segment.base_offset).run_inline()
 
@@ -381,7 +381,7 @@ def _end_by_index(
     if first.end - first.position > max_bytes:
         return first.end if min_one_batch else first.position
     limit = first.position + max_bytes
-    boundary, last_offset = segment.indexes()[0].last_boundary(limit)
+    boundary, last_offset = segment.indexes().offsets.last_boundary(limit)
     if boundary < first.end:
         boundary = first.end
         last_offset = None

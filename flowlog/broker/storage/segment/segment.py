@@ -8,6 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 from flowlog.broker.storage.files.environment import StorageEnvironment
 from flowlog.broker.storage.files.file_pool import PooledFile
@@ -29,6 +30,13 @@ from .damage import DamagedRange
 from .extents import CheckedExtents, RecentBatches
 from .index import RELATIVE_OFFSET_MAX, CorruptIndexError, OffsetIndex, TimeIndex
 from .survey import ScanStart, SegmentSurvey
+
+
+class Indexes(NamedTuple):
+    """The sparse indexes of a segment."""
+
+    offsets: OffsetIndex
+    times: TimeIndex
 
 
 class LogSegment:
@@ -89,7 +97,7 @@ class LogSegment:
         self.recent = RecentBatches(next_offset, size_bytes)
         self.transactions = SegmentTransactions(environment.files, self.path(TRANSACTION_INDEX))
         self._environment = environment
-        self._indexes: tuple[OffsetIndex, TimeIndex] | None = None
+        self._indexes: Indexes | None = None
         self._largest: tuple[int, int] | None = None
         self._bytes_since_index = 0
 
@@ -214,7 +222,7 @@ class LogSegment:
 
     def offset_bound(self, position: int) -> int:
         """An exclusive upper bound, rarely tight, on the offsets of batches before `position`."""
-        index = self.indexes()[0]
+        index = self.indexes().offsets
         behind = bisect_left(index.positions, position)
         if behind == len(index):
             return self.next_offset
@@ -222,13 +230,13 @@ class LogSegment:
 
     # Indexes
 
-    def indexes(self) -> tuple[OffsetIndex, TimeIndex]:
+    def indexes(self) -> Indexes:
         """The indexes, loaded if need be. A file that is missing or damaged is rebuilt."""
         if self.is_sealed:
             self._environment.indexes.touch(self)
         if self._indexes is None:
             try:
-                self._indexes = self.load_indexes()
+                self._indexes = Indexes(*self.load_indexes())
             except CorruptIndexError, FileNotFoundError:
                 self.rebuild_indexes()
             assert self._indexes is not None
@@ -300,10 +308,10 @@ class LogSegment:
         Raises CorruptBatchError if the log file is damaged there.
         """
         if self._largest is None and self.size_bytes:
-            last = self.indexes()[1].last()
+            last = self.indexes().times.last()
             if last is not None and not self.has_time(*last):
                 self.rebuild_wrong_indexes()
-                last = self.indexes()[1].last()
+                last = self.indexes().times.last()
             self._largest = last or (NO_TIMESTAMP, self.base_offset)
         if self._largest is None or self._largest[0] == NO_TIMESTAMP:
             return None
@@ -314,7 +322,7 @@ class LogSegment:
 
         Raises CorruptBatchError if the log file is damaged there.
         """
-        position = self.indexes()[0].position_for(last_offset)
+        position = self.indexes().offsets.position_for(last_offset)
         for located in self.headers(position):
             header = located.header
             if header.last_offset >= last_offset:
@@ -333,7 +341,7 @@ class LogSegment:
 
     def adopt_indexes(self, offset_index: OffsetIndex, time_index: TimeIndex) -> None:
         """Adopt indexes that are known to be valid, and continue appending to them."""
-        self._indexes = offset_index, time_index
+        self._indexes = Indexes(offset_index, time_index)
         self._largest = time_index.last()
         if len(offset_index):
             self._bytes_since_index = self.size_bytes - offset_index.positions[-1]

@@ -49,7 +49,7 @@ class SegmentList:
             if offset < segment.next_offset or segment is self.active:
                 if offset >= segment.recent.start_offset:
                     return before + segment.recent.position_of(offset)
-                return before + segment.indexes()[0].position_for(offset)
+                return before + segment.indexes().offsets.position_for(offset)
             before += segment.size_bytes
         return before
 

@@ -82,7 +82,7 @@ def check_views_task(
             f"{message}, and the app is behind; the busiest view is {view}",
             "more workers do not help, because one task runs all these views. If the lag does not"
             f" shrink, give {view} partitioned=True and the app"
-            f" version={name_and_version(activity.app)[1] + 1}, and rebuild it."
+            f" version={name_and_version(activity.app).version + 1}, and rebuild it."
             " It may then show rows that were never true",
             rebuild_command([view]).replace(" APP", f" {app}"),
         )

@@ -172,7 +172,7 @@ def _had_output(admin: Admin, live: Inventory, table: StoreNode, topic: str) -> 
 
     The definitions of the version that is kept for a rollback come before the live ones.
     """
-    name = name_and_version(live.app)[0]
+    name = name_and_version(live.app).name
     definitions = list(live.definitions)
     if previous := VersionLog(admin, name).refresh().previous:
         definitions[:0] = read_definitions(admin, application_id(name, previous.version))

@@ -112,7 +112,7 @@ def stale_copies(live: Inventory, now: Definition, kept: Collection[str]) -> dic
 def stale_findings(app: str, stale: Iterable[tuple[str, Staleness]]) -> Iterator[ChangeFinding]:
     """A warning for each stale table. The planner adds how to recompute them."""
     for name, staleness in sorted(stale):
-        accept = f"flowlog app accept {name_and_version(app)[0]} {name}"
+        accept = f"flowlog app accept {name_and_version(app).name} {name}"
         yield ChangeFinding(
             name,
             f"{name} is stale: {staleness.reason}",
@@ -125,7 +125,7 @@ def stale_findings(app: str, stale: Iterable[tuple[str, Staleness]]) -> Iterator
 
 def accept_hint(app: str, table: str) -> str:
     """The remedy for an edit that leaves a table's rows right."""
-    accept = f"flowlog app accept {name_and_version(app)[0]} {table}"
+    accept = f"flowlog app accept {name_and_version(app).name} {table}"
     return f"if the edit changes no result, start the workers and then run {accept}"
 
 

@@ -542,7 +542,7 @@ def _half_deleted(topology: Topology, inventory: Inventory) -> Iterator[ChangeFi
     topics = inventory.partition_counts
     ran = {name for definition in inventory.definitions for name in definition.stores}
     for sub_topology, node in (
-        placed_store for placed_store in topology.stores() if placed_store[1].takes_changes
+        placed_store for placed_store in topology.stores() if placed_store.node.takes_changes
     ):
         own = (
             source for source in sub_topology.sources if source.is_repartition and not source.route

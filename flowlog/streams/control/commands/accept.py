@@ -27,7 +27,7 @@ def accept_tables(admin: Admin, app: str, tables: Collection[str]) -> list[str]:
         ConfigError: the live version lacks one of the tables.
         StateError: a reset or a repartitioning is not finished.
     """
-    name = name_and_version(app)[0]
+    name = name_and_version(app).name
     live = live_inventory(admin, name, VersionLog(admin, name, refuses_hidden=True).refresh().live)
     if live.is_resetting:
         raise unfinished_reset(live.app, live.moving_to)

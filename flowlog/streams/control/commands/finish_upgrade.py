@@ -21,7 +21,7 @@ def finish_upgrade(admin: Admin, app: str) -> None:
         ConfigError: the app has never run.
         StateError: a task's last commit is by an earlier release.
     """
-    name = name_and_version(app)[0]
+    name = name_and_version(app).name
     log = VersionLog(admin, name, refuses_hidden=True)
     live = application_id(name, log.refresh().live)
     if not (all_positions := admin.positions(live)):

@@ -172,7 +172,7 @@ def survey_reset(
     """Gather the facts for a reset, and change nothing. `app` is the application id."""
     placement = PlacementLog(admin, app).read().placement
     topology = topology and as_placed(admin, topology)
-    name = name_and_version(app)[0]
+    name = name_and_version(app).name
     inventory = take_inventory(admin, app, topology)
     # Also without the code: the caller has then taken `app` from this log.
     versions = VersionLog(admin, name, refuses_hidden=True).refresh()
@@ -337,7 +337,7 @@ def connector_notes(plan: ResetPlan, topics: Collection[str]) -> Iterator[str]:
     for name in (sink.name for sink in plan.cleared if sink.has_windows):
         yield f"warning: windows that are past their retention are not deleted from sink {name}. If the app no longer computes some of them, as after a change of ts=, run flowlog sink resync APP {name} afterwards"
     if topology is None:
-        prefix = f"{name_and_version(app)[0]}-"
+        prefix = f"{name_and_version(app).name}-"
         if any(
             topic.startswith(prefix) and topic.endswith(("-positions", "-sink")) for topic in topics
         ):
@@ -374,7 +374,7 @@ def _refuse_other_version(app: str, live: Inventory | None) -> None:
     if live is None:
         return
     name, version = name_and_version(app)
-    live_version = name_and_version(live.app)[1]
+    live_version = name_and_version(live.app).version
     if version < live_version or live.positions or live.is_resetting:
         raise StateError(
             f"this is version {version} of {name}, but version {live_version} is live",

@@ -52,7 +52,7 @@ def sinks_to_clear(
     """
     app = inventory.app
     existing = inventory.partition_counts
-    prefix = f"{name_and_version(app)[0]}-"
+    prefix = f"{name_and_version(app).name}-"
     named = {
         position.definition
         for position in inventory.positions.values()

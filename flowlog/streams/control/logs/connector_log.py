@@ -183,7 +183,7 @@ def note_repeated_results(
     admin: Admin, app: str, kept: Collection[str] = (), *, is_whole: bool
 ) -> None:
     """For a reset, which may not have the app's code: note where its sinks' topics end."""
-    name = name_and_version(app)[0]
+    name = name_and_version(app).name
     topics = [
         topic
         for topic in admin.partition_counts()

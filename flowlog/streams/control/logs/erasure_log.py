@@ -33,7 +33,7 @@ class ErasureLog(ControlLog[Erasure | ErasureCut]):
     def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
         kinds: Any = Erasure | ErasureCut
         super().__init__(admin, erasure_topic(app), kinds, refuses_hidden=refuses_hidden)
-        self._versions = VersionLog(admin, name_and_version(app)[0])
+        self._versions = VersionLog(admin, name_and_version(app).name)
         self.requests: list[Erasure] = []
         self.cuts: list[ErasureCut] = []
 

@@ -19,7 +19,7 @@ def live_names(admin: Admin, running: Collection[str]) -> dict[str, str]:
     Raises:
         ClientError: the cluster does not respond.
     """
-    live = {name_and_version(app)[0]: 1 for app in running}
+    live = {name_and_version(app).name: 1 for app in running}
     for name in {name for name, version in map(name_and_version, running) if version > 1}:
         try:
             live[name] = VersionLog(admin, name).refresh().live

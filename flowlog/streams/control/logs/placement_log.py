@@ -39,7 +39,7 @@ class PlacementLog(ControlLog[PlacementEntry]):
 
     def __init__(self, admin: Admin, app: str) -> None:
         super().__init__(admin, placement_topic(app), PlacementEntry)
-        self._versions = VersionLog(admin, name_and_version(app)[0])
+        self._versions = VersionLog(admin, name_and_version(app).name)
         self.forget()
 
     def take(self, offset: int, entry: PlacementEntry) -> None:

@@ -119,7 +119,7 @@ class LetterCarrier:
                 for targets in self._backfills_of(letter)
                 if not is_at_store or letter.exact_step in targets
             ):
-                app = name_and_version(topology.app)[0]
+                app = name_and_version(topology.app).name
                 raise switch_blocked(
                     f"a backfill has read the record of dead letter {letter.id}, of {letter.step}:"
                     " after the switch, its replay could count the record twice",

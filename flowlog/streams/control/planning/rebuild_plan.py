@@ -217,7 +217,7 @@ def checked_carrier(
     """
     carrier = LetterCarrier(topology, live.app, kept, missed, live.positions.values())
     carrier.refuse_backfilled(letters)
-    refuse_unsent_commands(name_and_version(live.app)[0], carrier.stranded(letters), "rebuild")
+    refuse_unsent_commands(name_and_version(live.app).name, carrier.stranded(letters), "rebuild")
     return carrier
 
 
@@ -359,7 +359,7 @@ def check_handover(topology: Topology, inventory: Inventory, kept: Collection[st
             code="DEFINITION_LOST",
             hint="restart a worker of the live version, which writes it again",
         )
-    _refuse_wall_timers(inventory.definition, name_and_version(live)[1], kept)
+    _refuse_wall_timers(inventory.definition, name_and_version(live).version, kept)
     for problem in event_problems(topology, inventory.definition):
         raise problem
     check_same_timing(topology, inventory.definition)
@@ -369,7 +369,7 @@ def check_handover(topology: Topology, inventory: Inventory, kept: Collection[st
 def _notes(
     topology: Topology, new_sources: Sequence[str], facts: RebuildFacts, kept: Collection[str]
 ) -> Iterator[str]:
-    version = name_and_version(topology.app)[1]
+    version = name_and_version(topology.app).version
     previous = facts.versions.previous
     if new_sources:
         yield (

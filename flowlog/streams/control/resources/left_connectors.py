@@ -24,7 +24,7 @@ def find_left_connectors(
 
     A topic's name alone proves nothing: it could be that of another app, such as shop-eu.
     """
-    app = name_and_version(topology.app)[0]
+    app = name_and_version(topology.app).name
     kinds = {}
     declared = {connector.name for connector in topology.connectors}
     for topic in sorted(topic for topic in topics if topic.startswith(f"{app}-")):

@@ -50,7 +50,7 @@ class AppLetters:
         self, admin: Admin, app: str, topology: Topology | None, topics: Collection[str] = ()
     ) -> None:
         """`topics`: the dead-letter topics; by default the topology's, and `<app>-dlq`."""
-        self.app = name_and_version(app)[0]
+        self.app = name_and_version(app).name
         known = {dlq_topic(app), *(topology.dead_letter_topics if topology else ())}
         self.topics = sorted(set(topics) or known.intersection(admin.partition_counts()))
         expected = (topology and topology.dead_letter_topics) or known
@@ -208,7 +208,7 @@ def refuse_unsent_commands(app: str, letters: Iterable[Letter], command: str) ->
             " count as replayed",
             code="COMMANDS_UNSENT",
             hint="first have a worker replay the letters, or drop them to give up the commands",
-            try_command=f"flowlog dlq list {name_and_version(app)[0]} --step {min(steps)}",
+            try_command=f"flowlog dlq list {name_and_version(app).name} --step {min(steps)}",
         )
 
 

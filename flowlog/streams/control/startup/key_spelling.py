@@ -25,7 +25,7 @@ log: Final = logging.getLogger("flowlog.streams.upgrade")
 
 def spelling_topic(app: str) -> str:
     """The topic that exists while the app keeps the keys of format 1."""
-    return f"{name_and_version(app)[0]}.key-spelling"
+    return f"{name_and_version(app).name}.key-spelling"
 
 
 def keep_first_spelling(admin: Admin, topology: Topology) -> None:

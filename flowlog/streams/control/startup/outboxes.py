@@ -100,7 +100,7 @@ def allowed_outboxes(admin: Admin, topology: Topology) -> list[str]:
 def warn_of_forbidden_outboxes(admin: Admin, topology: Topology, allowed: Collection[str]) -> None:
     """Say which async steps have to stay in their aggregates' tasks, and why."""
     if names := sorted(topology.unused_outboxes.difference(allowed)):
-        command = f"flowlog acl grant-app {name_and_version(topology.app)[0]} --user {ANY_USER}"
+        command = f"flowlog acl grant-app {name_and_version(topology.app).name} --user {ANY_USER}"
         log.warning(
             _NOT_ALLOWED, topology.app, ", ".join(names), for_user(command, admin.settings.user)
         )

@@ -105,7 +105,7 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
             " that were never true. To change that, run flowlog acl grant-app %s, and then rebuild them",
             app,
             gather_topic(app),
-            name_and_version(app)[0],
+            name_and_version(app).name,
         )
     unused = [name for name in inventory.unused_topics if name not in topology.outboxes]
     if unused and not unimported:  # Those steps would need their topics.
@@ -140,7 +140,9 @@ def _start_without_commits(admin: Admin, topology: Topology, inventory: Inventor
     has_offsets = bool(inventory.foreign_offsets or inventory.fresh)
     ends = read_changelog_ends(admin, topology, inventory)
     if not ends:
-        if not has_offsets and name_and_version(topology.app)[1] == 1:  # A rebuild repeats none.
+        if (
+            not has_offsets and name_and_version(topology.app).version == 1
+        ):  # A rebuild repeats none.
             warn_of_repeated_results(admin, topology, inventory)
         return False
     if admin.positions(topology.app):  # Another worker is writing these rows.

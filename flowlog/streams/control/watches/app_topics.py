@@ -112,7 +112,7 @@ class AppTopics:
         )
         if self.may_migrate and inventory.positions and has_sinks:
             # A worker that has only a sink reads no commit, and so would not see their format.
-            VersionLog(admin, name_and_version(topology.app)[0]).lock_out_earlier_releases()
+            VersionLog(admin, name_and_version(topology.app).name).lock_out_earlier_releases()
         self._definitions: dict[str, Definition | None] = {
             logged.id: logged for logged in (*inventory.definitions, definition)
         }

@@ -29,7 +29,7 @@ import msgspec
 
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import LEFT, Row
-from flowlog.streams.state.entry import Flushed, PendingWrites, unpack_value
+from flowlog.streams.state.entry import Flushed, PendingWrites, without_timestamp
 from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store, prefix_end
 
@@ -82,9 +82,9 @@ class Inbox(Operator):
         for row_key, stored in store.scan(_PARTS, prefix_end(_PARTS)):
             offset = int.from_bytes(row_key[1:])
             self._stored_offsets.add(offset)
-            self._receive(_WaitingPart(offset, *_unpack_stored(unpack_value(stored)[1])))
+            self._receive(_WaitingPart(offset, *_unpack_stored(without_timestamp(stored))))
         for row_key, stored in store.scan(_UNKNOWN, prefix_end(_UNKNOWN)):
-            load = unpack_load(unpack_value(stored)[1])
+            load = unpack_load(without_timestamp(stored))
             if load.exchange in changelog_ids:
                 self._kept_loads.append(row_key)
             else:
@@ -185,7 +185,7 @@ class Inbox(Operator):
         self._writes.delete(row_key, 0)
         offset = int.from_bytes(row_key[1:9])
         place = int.from_bytes(row_key[9:])
-        return self._open_load(unpack_load(unpack_value(stored)[1]), offset, place)
+        return self._open_load(unpack_load(without_timestamp(stored)), offset, place)
 
     def _open_load(self, load: Load, offset: int, place: int) -> Iterator[Delivery]:
         if not self.waiting.maybe_keep(load, offset, place):

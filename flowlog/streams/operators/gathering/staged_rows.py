@@ -36,6 +36,7 @@ from flowlog.streams.state.entry import (
     Update,
     pack_value,
     unpack_value,
+    without_timestamp,
 )
 from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store, prefix_end
@@ -80,7 +81,7 @@ class StagedRows(Operator):
         self._result_of = result_of
         self._decode = decode
         stored = store.get(_HOLD)
-        self.hold = Hold.NONE if stored is None else Hold(unpack_value(stored)[1][0])
+        self.hold = Hold.NONE if stored is None else Hold(without_timestamp(stored)[0])
         """As of the last flush."""
         self.stored_hold = self.hold
         self.due = iter(()) if self.hold else None

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from flowlog.streams.log_positions import LogPosition
-from flowlog.streams.state.entry import PendingWrites, unpack_value
+from flowlog.streams.state.entry import PendingWrites, without_timestamp
 from flowlog.streams.state.store import Store, prefix_end
 
 from .commit_batches import InputOffset, Load, Run, pack, split_load, unpack_load
@@ -256,7 +256,7 @@ class WaitingRows:
 
     def _rows_of(self, kind: bytes) -> Iterator[tuple[bytes, bytes]]:
         for row_key, stored in self._store.scan(kind, prefix_end(kind)):
-            yield row_key, unpack_value(stored)[1]
+            yield row_key, without_timestamp(stored)
 
     def _stored_queues(self) -> Iterator[_Queue]:
         begin: bytes | None = _LOADS
@@ -266,7 +266,7 @@ class WaitingRows:
 
 
 def _stored_load(row_key: bytes, stored: bytes) -> WaitingLoad:
-    return WaitingLoad(row_key, unpack_load(unpack_value(stored)[1]))
+    return WaitingLoad(row_key, unpack_load(without_timestamp(stored)))
 
 
 def _may_share_keys(earlier: Collection[Run], later: Collection[Run]) -> bool:

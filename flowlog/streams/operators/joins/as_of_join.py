@@ -36,7 +36,12 @@ from flowlog.streams.losses import note_loss
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import LEFT, Joined, OnFailure, Row
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, PendingWrites, unpack_value
+from flowlog.streams.state.entry import (
+    CACHE_ENTRIES,
+    Flushed,
+    PendingWrites,
+    without_timestamp,
+)
 from flowlog.streams.state.layout import Expiry, KeyAfter, RowKind, StoreLayout
 from flowlog.streams.state.spilled_times import Timed
 from flowlog.streams.state.store import Store, prefix_end
@@ -128,7 +133,7 @@ class AsOfJoin(Operator):
         for stored_key, stored in store.scan(b"r", b"s"):
             _, timestamp_ms, sequence = _RECORD.unpack_from(stored_key)
             key = stored_key[_RECORD.size :]
-            encoded = unpack_value(stored)[1]
+            encoded = without_timestamp(stored)
             self._sequence = max(self._sequence, sequence)
             heappush(self._waiting.heap, (timestamp_ms, sequence, key, encoded, None))
             if len(self._waiting.heap) > cache_entries // 2:
@@ -343,7 +348,7 @@ class AsOfJoin(Operator):
             if (
                 not index or versions[index - 1][_VERSION_TIME] != timestamp_ms
             ):  # Otherwise the cached one is newer.
-                versions.insert(index, (timestamp_ms, unpack_value(stored)[1]))
+                versions.insert(index, (timestamp_ms, without_timestamp(stored)))
                 self._cached_count += 1
 
 

@@ -35,6 +35,7 @@ from flowlog.streams.state.entry import (
     Update,
     pack_value,
     unpack_value,
+    without_timestamp,
 )
 from flowlog.streams.state.layout import Expiry, StoreLayout, prefixed_rows
 from flowlog.streams.state.store import Store, prefix_end
@@ -173,7 +174,7 @@ class Subscriptions(Operator):
         self._rows: dict[bytes | None, dict[bytes, Row]] = {}
         self._changed: dict[bytes, None] = {}
         self._unanswered = {
-            key[len(UNANSWERED) :]: unpack_value(stored)[1]
+            key[len(UNANSWERED) :]: without_timestamp(stored)
             for key, stored in store.scan(UNANSWERED, None)
         }
         """By changed foreign key, the first left key that lacks its answer."""

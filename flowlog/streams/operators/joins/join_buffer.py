@@ -38,7 +38,12 @@ from math import inf
 from operator import attrgetter
 from typing import Any, Final
 
-from flowlog.streams.state.entry import Flushed, leading_key, pack_value, unpack_value
+from flowlog.streams.state.entry import (
+    Flushed,
+    leading_key,
+    pack_value,
+    without_timestamp,
+)
 from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store
 
@@ -206,7 +211,7 @@ class JoinBuffer:
         if (value := hot.take(timestamp_ms, sequence, key)) is None:
             stored = self._store.get(self._delete_single(timestamp_ms, sequence, key))
             assert stored is not None, f"row {sequence} at {timestamp_ms} is not in the buffer"
-            return unpack_value(stored)[1]
+            return without_timestamp(stored)
         if hot.new and sequence >= hot.new[0][BUFFERED_SEQUENCE]:
             del hot.new[bisect_left(hot.new, sequence, key=SEQUENCE)]
             return value
@@ -449,7 +454,7 @@ class JoinBuffer:
         hot: list[Buffered] = []
         packs = _SLOT.pack(_PACKS, self._side, 0), _SLOT.pack(_PACKS, self._side + 1, 0)
         for row_key, stored in self._store.scan(*packs):
-            rows = decode_pack(unpack_value(stored)[1])
+            rows = decode_pack(without_timestamp(stored))
             slots.update(dict.fromkeys(map(SEQUENCE, rows), _SLOT.unpack(row_key)[2]))
             hot += rows
         packed_count = len(hot)
@@ -504,4 +509,4 @@ class _Sweep:
 
 def _single_row(row_key: bytes, stored: bytes) -> Buffered:
     _, timestamp_ms, sequence = _PLACE.unpack(row_key[-_PLACE.size :])
-    return timestamp_ms, sequence, leading_key(row_key), unpack_value(stored)[1]
+    return timestamp_ms, sequence, leading_key(row_key), without_timestamp(stored)

@@ -24,6 +24,7 @@ from flowlog.streams.state.entry import (
     PendingWrites,
     pack_value,
     unpack_value,
+    without_timestamp,
 )
 from flowlog.streams.state.store import Store
 
@@ -55,7 +56,7 @@ class TableHistory(Operator):
         self._size_bytes = 0
         self._writes = PendingWrites()
         for stored_key, stored in store.scan(b"", None):
-            self._add(*unpack_value(stored_key), unpack_value(stored)[1])
+            self._add(*unpack_value(stored_key), without_timestamp(stored))
 
     def watch(self, rows: Iterable[Row]) -> Iterable[Row]:
         """Pass the rows on, and save what each replaces. This is one of the table's `watchers`."""
@@ -105,7 +106,7 @@ class TableHistory(Operator):
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
         for row_key in row_keys:
-            key = unpack_value(row_key)[1]
+            key = without_timestamp(row_key)
             self._size_bytes -= sum(_size_bytes(key, row) for _, row in self._rows.pop(key, ()))
             self._writes.delete(row_key, time_ms)
         self._oldest = sorted(version for version in self._oldest if version[1] in self._rows)

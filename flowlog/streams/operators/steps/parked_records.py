@@ -17,7 +17,7 @@ import msgspec
 from flowlog.streams.operators.rows import Record
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value
-from flowlog.streams.state.entry import PendingWrites, unpack_value
+from flowlog.streams.state.entry import PendingWrites, without_timestamp
 from flowlog.streams.state.store import Store
 from flowlog.streams.state.stored_message import StoredMessage
 
@@ -73,7 +73,7 @@ class ParkedRecords:
         """What `replace` was last given."""
         first_and_later: tuple[list[Record], list[Record]] = [], []
         for _, stored in self._store.scan(PARKED, None):
-            parked = msgspec.msgpack.decode(unpack_value(stored)[1], type=_Parked)
+            parked = msgspec.msgpack.decode(without_timestamp(stored), type=_Parked)
             assert self._serde is not None, "only records with a type are parked"
             value = None if parked.value is None else self._serde.decode(parked.value)
             cause = parked.message or parked.timer

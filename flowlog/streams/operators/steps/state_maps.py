@@ -18,7 +18,7 @@ from typing import Any, Final
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
-from flowlog.streams.state.entry import Flushed, PendingWrites, unpack_value
+from flowlog.streams.state.entry import Flushed, PendingWrites, without_timestamp
 from flowlog.streams.state.store import Store, prefix_end
 
 _SIGN: Final = 2**63
@@ -152,7 +152,7 @@ class StateMaps(Operator):
             if key in unwritten:
                 return unwritten[key]
             stored = self._store.get(self._prefix + key)
-            self._read[key] = None if stored is None else unpack_value(stored)[1]
+            self._read[key] = None if stored is None else without_timestamp(stored)
         return self._read[key]
 
     def _stored_keys(self, begin: bytes, end: bytes | None) -> Iterator[bytes]:

@@ -15,7 +15,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.rows import LEFT, Row
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
+from flowlog.streams.state.entry import Flushed, pack_value, without_timestamp
 from flowlog.streams.state.store import Store
 from flowlog.streams.windows.keys import (
     HIDDEN,
@@ -42,7 +42,7 @@ class CustomTable(WindowTable):
         """Raises StateError if the store has a window that the function does not give."""
         self._custom = window
         self._ends = {
-            split_store_key(unflagged(key))[0]: int(unpack_value(stored)[1])
+            split_store_key(unflagged(key))[0]: int(without_timestamp(stored))
             for key, stored in store.scan(HIDDEN_BEGIN, HIDDEN_END)
         }
         self._starts = sorted(self._ends)

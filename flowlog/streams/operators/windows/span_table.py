@@ -26,6 +26,7 @@ from flowlog.streams.state.entry import (
     Update,
     pack_value,
     unpack_value,
+    without_timestamp,
 )
 from flowlog.streams.state.store import Store
 from flowlog.streams.state.time_queue import loaded_count
@@ -150,7 +151,7 @@ class SpanTable(WindowedFold):
         if span.value is IN_STORE:
             stored = self._store.get(span.stored[0])
             assert stored is not None, f"window {span.stored[0]!r} was written"
-            span.value = self._serde.decode(unpack_value(stored)[1])
+            span.value = self._serde.decode(without_timestamp(stored))
             self._cached_count += 1
         return span.value
 

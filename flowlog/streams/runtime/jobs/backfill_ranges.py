@@ -22,7 +22,7 @@ from flowlog.streams.refusals import cannot_backfill, sink_was_removed
 from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.state.entry import without_timestamp
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, Retimed, TaskPosition
 from flowlog.streams.topology.analysis.history import history_inputs
@@ -320,7 +320,7 @@ class Backfills(TaskHold):
         @cache
         def version_of(key: bytes) -> int:
             stored = self.task.stores[node.name].get(node.stored_key(key))
-            return 0 if stored is None else SNAPSHOTS.decode(unpack_value(stored)[1]).version
+            return 0 if stored is None else SNAPSHOTS.decode(without_timestamp(stored)).version
 
         for message in messages:
             key = message.key()

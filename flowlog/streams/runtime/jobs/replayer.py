@@ -246,7 +246,7 @@ class Replayer:
         app = self._topology.app
         topic = source.node.topic
         trace = letter.field("stacktrace")
-        if name_and_version(app)[1] > 1:
+        if name_and_version(app).version > 1:
             raise _ObstacleError("it does not say which version of the app wrote it")
         is_generator = step.record_function is not None and not step.passes_on
         is_result = step.buffers and f'"<flowlog {step.name}>"' in trace

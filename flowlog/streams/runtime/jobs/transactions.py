@@ -185,7 +185,7 @@ class TransactionJob(Job[TaskHold]):
             return
         if not self._barriers.may_ask():
             return
-        name = name_and_version(self._session_context.app)[0]
+        name = name_and_version(self._session_context.app).name
         other = application_id(name, versions.next if role.is_live else versions.live)
         commits = self._session_context.quick_admin.positions(other)
         self._other_version = commits.get((gather_topic(other), 0), TaskPosition()).transactions

@@ -85,7 +85,7 @@ class Reporter:
         topics = Counter(dict.fromkeys(session.topology.source_topics(), 0))
         for task_counts in counts.values():
             topics.update(task_counts.topics)
-        name = name_and_version(session.topology.app)[0]
+        name = name_and_version(session.topology.app).name
         context = session.context
         inactive = inactive_versions(name, context.guard.versions, context.clock.now_ms())
         return WorkerReport(

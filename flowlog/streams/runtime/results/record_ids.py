@@ -42,7 +42,7 @@ class RecordIds:
         self._events = EventCauses(node)
         self._gets_one = all(map(emits_one, node.parents))
         """Whether an event gives the step at most one record."""
-        self._names = name_and_version(app)[0], node.name
+        self._names = name_and_version(app).name, node.name
         origin = _origin(node)
         self._has_closed_windows = (
             origin is not None

@@ -56,7 +56,7 @@ def read_batches(
                 "snapshot": page.snapshot,
             }
         )
-    if not since_ms or (window := window_of(tables.node(table)[1])) is None:
+    if not since_ms or (window := window_of(tables.placed(table).node)) is None:
         return {"batches": batches}
     expired = {"start": last_expired_start_ms(window, since_ms), "end": since_ms}
     return {"batches": batches, "expired": expired}

@@ -48,7 +48,9 @@ class HistoryAnswers:
         self._tables = tables
         self._node = node
         self._history = EventHistory(
-            node, worker.admin, lambda: worker.partition_count(tables.node(node.name)[0])
+            node,
+            worker.admin,
+            lambda: worker.partition_count(tables.placed(node.name).sub_topology),
         )
 
     def events(self, key: bytes, after: str | None, limit: int) -> dict[str, Any]:

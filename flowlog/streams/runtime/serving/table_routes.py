@@ -164,7 +164,7 @@ class TableRoutes:
         The worker decrypts for the caller, who therefore needs the right to the secrets too.
         """
         found = self._worker.topology.store(request.path_params["table"])
-        if found and found[1].events and (secrets := found[1].events.secrets_topic):
+        if found and found.node.events and (secrets := found.node.events.secrets_topic):
             caller = caller_of(request.scope)
             await caller.in_thread(lambda: caller.require(secrets_right(secrets)))
         return await self._client_threads.run(lambda: refusing(handle, request))
@@ -211,7 +211,7 @@ class TableRoutes:
             parameters.key_bytes("to_key"),
         )
         limit = parameters.limit()
-        count = self._worker.partition_count(self._tables.node(node.name)[0])
+        count = self._worker.partition_count(self._tables.placed(node.name).sub_topology)
         query = msgspec.structs.replace(
             query,
             since_ms=since_ms,
@@ -309,7 +309,7 @@ class TableRoutes:
         if reason := self._worker.query_refusal_reason():
             raise NotHereError(reason)
         self._wait_for_recompute(WAIT_S)
-        return self._tables.node(request.path_params["table"])[1]
+        return self._tables.placed(request.path_params["table"]).node
 
     def _wait_for_recompute(self, wait_s: float) -> None:
         if not self._worker.has_all_rows.wait(wait_s):
@@ -328,7 +328,7 @@ class TableRoutes:
 
     def _batches(self, body: bytes, request: Request) -> Response:
         node = self._table(request)
-        count = self._worker.partition_count(self._tables.node(node.name)[0])
+        count = self._worker.partition_count(self._tables.placed(node.name).sub_topology)
         return json_answer(
             read_batches(self._tables, node.name, count, body, partial(row_entry, node))
         )

@@ -28,7 +28,7 @@ async def wait_for_write(
     if after is None or (has_cursors and not is_token(after)):
         return None
     try:
-        node = tables.node(request.path_params["table"])[1]
+        node = tables.placed(request.path_params["table"]).node
         keys = [key_in_path(request, node, 4)] if has_key else None
         wait_s = wait_s_of(request.query_params.get("wait"))
         await result_of(tables.await_write(write_of(after), node.name, keys, wait_s))

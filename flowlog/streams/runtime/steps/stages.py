@@ -33,7 +33,12 @@ from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
 from flowlog.streams.state.budget import MemoryUse, StateMemory
-from flowlog.streams.state.entry import CHANGELOG_KEY, Flushed, pack_value, unpack_value
+from flowlog.streams.state.entry import (
+    CHANGELOG_KEY,
+    Flushed,
+    pack_value,
+    without_timestamp,
+)
 from flowlog.streams.state.hidden_rows import WithoutRows
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
@@ -330,7 +335,7 @@ class OperatorStage:
         stores = self._context.stores
         if not self.operator.erase(rows.keys(), time_ms):
             for row_key, stored in rows.items():
-                rest = layout.value_without(row_key, unpack_value(stored)[1], keys)
+                rest = layout.value_without(row_key, without_timestamp(stored), keys)
                 self._erased.changes.append((row_key, rest and pack_value(time_ms, rest)))
                 self._erased.changelog.append((layout.changelog_key(row_key), rest, time_ms))
             without = WithoutRows(stores[name], dict(self._erased.changes))

@@ -32,7 +32,7 @@ from flowlog.streams.refusals import (
     unknown_migration,
 )
 from flowlog.streams.runtime.steps.task_context import TaskContext
-from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.state.entry import without_timestamp
 from flowlog.streams.state.layout import scan_kinds
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.stored.changelog import start_over
@@ -292,7 +292,7 @@ class StateCheck:
             StateError: STATE_TYPE_CHANGED.
         """
         for _, stored in scan_kinds(store, node.layout.states):
-            state = unpack_value(stored)[1]
+            state = without_timestamp(stored)
             node.stored_serde(self._topology.app).decode(state)
             new = node.columns_not_in(state)
             if new:
@@ -310,7 +310,7 @@ class StateCheck:
         """Raises StateError, STATE_TYPE_CHANGED, unless the new type reads each of them."""
         decode = node.stored_serde(self._topology.app).decode
         for _, stored in scan_kinds(store, node.layout.states):
-            decode(unpack_value(stored)[1])
+            decode(without_timestamp(stored))
 
     def _check_keys(self, node: StoreNode, store: Store, form: str) -> None:
         """After a key type change from text to numbers, check that every key round-trips.

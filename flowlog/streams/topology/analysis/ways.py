@@ -70,7 +70,7 @@ class Ways:
         if (topic, table) not in self._ways:
             placed = self.topology.store(table)
             assert placed is not None, table
-            goal = placed[0].number, placed[1]
+            goal = placed.sub_topology.number, placed.node
             self._ways[topic, table] = self._rounds(self._between(topic, goal), topic, goal)
         return self._ways[topic, table]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from flowlog.errors import ConfigError
 
@@ -86,7 +86,7 @@ def routed_topic(app: str, topic: str) -> str:
 
 def placement_topic(app: str) -> str:
     """The log of an app's repartitionings. All versions share it, and a reset keeps it."""
-    return name_and_version(app)[0] + PLACEMENT_SUFFIX
+    return name_and_version(app).name + PLACEMENT_SUFFIX
 
 
 def changelog_topic(app: str, store: str) -> str:
@@ -121,7 +121,7 @@ def resync_topic(app: str) -> str:
 
 def types_topic(app: str) -> str:
     """The log of the types that an app has published. All versions share it, and a reset keeps it."""
-    return name_and_version(app)[0] + TYPES_SUFFIX
+    return name_and_version(app).name + TYPES_SUFFIX
 
 
 def reset_topic(app: str) -> str:
@@ -131,17 +131,17 @@ def reset_topic(app: str) -> str:
 
 def connector_log_topic(app: str) -> str:
     """The log of resyncs, and of other events of an app's connectors, shared by all its versions."""
-    return name_and_version(app)[0] + CONNECTORS_SUFFIX
+    return name_and_version(app).name + CONNECTORS_SUFFIX
 
 
 def erasure_topic(app: str) -> str:
     """The log of the keys that an app has forgotten. All versions share it, and a reset keeps it."""
-    return name_and_version(app)[0] + ERASURES_SUFFIX
+    return name_and_version(app).name + ERASURES_SUFFIX
 
 
 def dlq_topic(app: str) -> str:
     """An app's dead-letter topic, shared by all of its versions."""
-    return f"{name_and_version(app)[0]}-dlq"
+    return f"{name_and_version(app).name}-dlq"
 
 
 def replay_topic(app: str) -> str:
@@ -157,7 +157,16 @@ def application_id(app: str, version: int) -> str:
     return app if version == 1 else f"{app}.v{version}"
 
 
-def name_and_version(application_id: str) -> tuple[str, int]:
+class AppVersion(NamedTuple):
+    """An app's name, and the number of one of its versions."""
+
+    name: str
+    version: int
+
+
+def name_and_version(application_id: str) -> AppVersion:
     """The app's name and version: `shop.v2` is ("shop", 2)."""
     match = _VERSIONED.fullmatch(application_id)
-    return (match["name"], int(match["version"])) if match else (application_id, 1)
+    if match is None:
+        return AppVersion(application_id, 1)
+    return AppVersion(match["name"], int(match["version"]))

@@ -85,7 +85,7 @@ def pattern_of(topology: Topology, topic: str) -> TopicPattern | None:
 
 def _is_own(topology: Topology, topic: str) -> bool:
     """Whether the app writes the topic, or any version of it may have made the topic for itself."""
-    app = re.escape(name_and_version(topology.app)[0])
+    app = re.escape(name_and_version(topology.app).name)
     own = rf"{app}(\.v\d+)?(-.+-changelog|-.+-repartition|-dlq(-replays)?|\.versions|\.matches|\.key-spelling)"
     return (
         re.fullmatch(own, topic) is not None

@@ -109,7 +109,7 @@ def _checked(admin: Admin, topology: Topology, request: Erasure) -> Erasure:
     logs = (topic for topic in admin.partition_counts() if topic.endswith(DEFINITION_SUFFIX))
     apps = {topic.removesuffix(DEFINITION_SUFFIX) for topic in logs} - {topology.app}
     return replace(
-        request, others=tuple(sorted(app for app in apps if name_and_version(app)[0] == name))
+        request, others=tuple(sorted(app for app in apps if name_and_version(app).name == name))
     )
 
 

@@ -60,7 +60,7 @@ def sinks_behind(admin: Admin, topology: Topology) -> Iterator[str]:
 
     This version lacks the sink, or does not read these results as they were written.
     """
-    app = name_and_version(topology.app)[0]
+    app = name_and_version(topology.app).name
     sinks = {
         connector.group: connector
         for connector in topology.connectors

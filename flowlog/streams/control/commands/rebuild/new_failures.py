@@ -130,7 +130,7 @@ class BuildFailures:
     def __init__(self, admin: Admin, topology: Topology, versions: Versions) -> None:
         self._admin = admin
         self._topology = topology
-        live = self._live = application_id(name_and_version(topology.app)[0], versions.live)
+        live = self._live = application_id(name_and_version(topology.app).name, versions.live)
         positions = admin.positions(live).values()
         definitions = read_definitions(admin, topology.app)
         self._carrier = LetterCarrier(

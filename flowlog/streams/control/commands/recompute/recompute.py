@@ -128,7 +128,7 @@ class Recompute:
         self._is_run = is_run
         self._topology = topology = with_current_matches(admin, as_placed(admin, code))
         self._outlets = outlets_of(topology, digests)
-        name = name_and_version(code.app)[0]
+        name = name_and_version(code.app).name
         self._file = RecordFile(record_dir, name)
         self._withdrawals = Withdrawals(record_dir, name)
         self._withdrawn = self._withdrawals.read()

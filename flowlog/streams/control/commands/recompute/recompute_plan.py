@@ -177,7 +177,7 @@ class Edit:
     def _shown(self, parts: Sequence[str]) -> list[str]:
         """The user's names for these parts, without the steps that only write a sink's topic."""
         hidden = {f"step {sink.topic.name}" for sink in sinks_of(self.topology) if sink.owns_topic}
-        app = name_and_version(self.topology.app)[0]
+        app = name_and_version(self.topology.app).name
         hidden |= {f"step {sink_topic(app, name)}" for name in self.record.sinks}
         parts = list(dict.fromkeys(part.removesuffix(PATTERN) for part in parts))
         names = [part for part in parts if part not in hidden] or parts
@@ -250,7 +250,7 @@ def plan_recompute(facts: RecomputeFacts) -> RecomputePlan:
         and not (target.is_shared or sink.info.description in kept)
     ]
     topics |= {sink.topic.name for sink in cleared if sink.owns_topic}
-    app = name_and_version(topology.app)[0]
+    app = name_and_version(topology.app).name
     gone = edit.record.sinks.keys() - {sink.name for sink in sinks_of(topology)}
     topics |= {sink_topic(app, name) for name in gone} & set(edit.record.sinks.values())
     risks = [*_lost_input(facts, topics, cleared), *_lost_state(facts)]

@@ -48,7 +48,7 @@ def survey_repartition(admin: Admin, topology: Topology) -> RepartitionFacts:
     """Ask the cluster, and read the changelogs whose rows the producers have placed. Nothing changes."""
     app = topology.app
     topology = with_current_matches(admin, as_placed(admin, topology))
-    versions = VersionLog(admin, name_and_version(app)[0], refuses_hidden=True).refresh()
+    versions = VersionLog(admin, name_and_version(app).name, refuses_hidden=True).refresh()
     inventory = take_inventory(admin, app, topology)
     admin.refuse_hidden(inventory.unlisted_topics)
     members = admin.members(app)
