@@ -104,7 +104,7 @@ class Committer:
             BatchEndedError: a released task still waits for async calls. The others are committed.
         """
         running = self._tasks.running.values()
-        leaving = [task for task in running if task.id in released and task.calls.stages]
+        leaving = [task for task in running if task.id in released and task.calls.queues]
         end_s = self._steps.finish(leaving)
         tasks = []
         for task in running:
@@ -128,7 +128,7 @@ class Committer:
     def may_release(self, task_ids: Collection[TaskId]) -> bool:
         """Let these tasks finish their calls while the others go on; return whether that has ended."""
         running = self._tasks.running.values()
-        leaving = [task for task in running if task.id in task_ids and task.calls.stages]
+        leaving = [task for task in running if task.id in task_ids and task.calls.queues]
         if self._context.clock.monotonic_s() >= self._steps.let_leave(leaving):
             return True
         return not any(task.calls.is_running or task.calls.has_news for task in leaving)

@@ -91,7 +91,7 @@ class StepRunner:
         self._pool.check()
         for task in tasks:
             calls = task.calls
-            if not (calls.stages and task.pipeline.may_run):
+            if not (calls.queues and task.pipeline.may_run):
                 continue
             calls.poll()
             task.progress.needs_commit |= calls.has_results_to_keep
@@ -171,7 +171,7 @@ class StepRunner:
         if task.holds.defers_commit:
             return
         if not self._output.transactional_id or (
-            not task.calls.stages
+            not task.calls.queues
             and task.outputs.row_count() >= EARLY_ROWS
             and self._clock.monotonic_s() >= self._sends_early_s
         ):

@@ -149,11 +149,11 @@ class TaskLoop:
                     self._commit()
                 if self._steps.process(task):
                     is_busy = True
-                    if task.calls.stages:
+                    if task.calls.queues:
                         self._queries_failing_since_s = None
                     elif task.is_resting:
                         resting.add(task)
-                elif not task.calls.stages:
+                elif not task.calls.queues:
                     resting.add(task)  # Only a poll, or the time, gives it more to do.
         self.load.has_more_work = False
 
@@ -178,7 +178,7 @@ class TaskLoop:
         tasks = list(running) if self.pacing.in_lockstep else self._timekeeper.free_tasks()
         is_loading = self._tasks.restoring_jobs() or not all(task.is_loaded for task in running)
         if is_loading and not self.pacing.holds_commits:
-            tasks = [task for task in tasks if not task.calls.stages or task.inputs.is_loading]
+            tasks = [task for task in tasks if not task.calls.queues or task.inputs.is_loading]
         return tasks
 
     def _maintain(self) -> None:

@@ -108,7 +108,7 @@ def _may_open_windows(task: Task) -> bool:
     calls = task.calls
     return any(
         later.time.closes_when_idle
-        for step, queue in calls.queues.items()
+        for step, queue in calls.by_step.items()
         if queue.records or calls.has_stored(step)
         for later in steps_from(step)
     )

@@ -106,7 +106,7 @@ class Workload:
 
     @property
     def has_async_steps(self) -> bool:
-        return any(task.calls.stages for task in self._tasks)
+        return any(task.calls.queues for task in self._tasks)
 
     @property
     def awaits_calls(self) -> bool:

@@ -164,7 +164,7 @@ class HeldTime(msgspec.Struct, frozen=True, array_like=True):
     rank: int = 0
 
 
-class Retimed(msgspec.Struct, frozen=True, array_like=True):
+class CommittedStepTime(msgspec.Struct, frozen=True, array_like=True):
     """The time behind a step that gives records earlier times, and the stores that go by it."""
 
     state: SavedStepTime
@@ -240,7 +240,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     sent: the highest timestamps that it has sent to repartition topics.
     exchanges: those that it writes to the gather topic; see `passes/gathering.py`.
     first_times: of streams that have had only one record, far in the future; see `Horizon`.
-    retimed, unused: by step, and the steps without a record so far; see `StepTimes`.
+    step_times, unused: by step, and the steps without a record so far; see `StepTimes`.
     stores: the names of its tables.
     definition: the id of the app's `Definition`; "" if it has none. A commit of b95a1ce7 has its task's
         part of the definition instead.
@@ -302,7 +302,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     delays_ms: dict[str, int] = msgspec.field(default_factory=dict, name="dl")
     join_hold: tuple[int, int] | None = msgspec.field(default=None, name="jh")
     first_times: dict[str, int] = msgspec.field(default_factory=dict, name="ft")
-    retimed: dict[str, Retimed] = msgspec.field(default_factory=dict, name="rt")
+    step_times: dict[str, CommittedStepTime] = msgspec.field(default_factory=dict, name="rt")
     unused: tuple[str, ...] = msgspec.field(default=(), name="un")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     definition: str | Definition = msgspec.field(default="", name="df")
@@ -360,7 +360,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def time_of(self, store: str) -> int:
         """The stream time of a store's step, before the delay of earlier steps."""
-        times = (time.state.time_ms for time in self.retimed.values() if store in time.stores)
+        times = (time.state.time_ms for time in self.step_times.values() if store in time.stores)
         return min([self.stream_time_ms, *times])
 
     def calls_of(self, topics: Collection[str]) -> dict[str, OpenCalls]:

@@ -73,8 +73,8 @@ def start_position(
             for position in oldest_first
             for name, is_complete in position.histories.items()
         },
-        retimed={
-            step: time for position in oldest_first for step, time in position.retimed.items()
+        step_times={
+            step: time for position in oldest_first for step, time in position.step_times.items()
         },
         exchanges=tuple({name: None for position in oldest_first for name in position.exchanges}),
         sent={

@@ -83,7 +83,7 @@ class OperatorChain:
     contexts: names of `Ctx` objects, with their step and the serde of the keys they show.
     aheads: names of `AheadCheck`s, with the repartition topic or step they are for; None: the input.
     units: names of `UnitCheck`s, with the source or step whose times they check.
-    retimers: names of `StepTime`s, with the step that may give records earlier times.
+    step_times: names of `StepTime`s, with the step that may give records earlier times.
     counts: names of the outcome counts of the steps that have no stage to count their records.
     step_lines: for each line of the source, the step it belongs to.
     input_lines: for each line, where that step's record is; None once the step has had an effect.
@@ -103,7 +103,7 @@ class OperatorChain:
     contexts: Mapping[str, tuple[Node, Serde[Any]]]
     aheads: Mapping[str, str | None]
     units: Mapping[str, Node]
-    retimers: Mapping[str, Node]
+    step_times: Mapping[str, Node]
     counts: Mapping[str, Node]
     step_lines: tuple[Node | None, ...]
     input_lines: tuple[InputNames | None, ...]

@@ -317,8 +317,10 @@ def test_a_task_takes_the_live_time_only_where_a_split_explains_it(live, placeme
     )
 
 
-@pytest.mark.parametrize("retimed", [(), ("in",)])
-def test_a_task_that_also_reads_a_repartition_topic_takes_the_live_time_unless_ts_differs(retimed):
+@pytest.mark.parametrize("changed_ts", [(), ("in",)])
+def test_a_task_that_also_reads_a_repartition_topic_takes_the_live_time_unless_ts_differs(
+    changed_ts,
+):
     """The live task has gone on without an idle writer, which the new one waits for."""
     app = fl.App("app")
     numbers = app.topic("in", key=str, value=int)
@@ -331,8 +333,8 @@ def test_a_task_that_also_reads_a_repartition_topic_takes_the_live_time_unless_t
 
     timed = {topic: topic for topic in topology.sub_topology_of("in").topics}
     assert len(timed) == 2
-    found = lagging_topic(topology, ProgressPair(progress(9), progress(5)), timed, retimed)
-    assert (found in timed) is not bool(retimed)
+    found = lagging_topic(topology, ProgressPair(progress(9), progress(5)), timed, changed_ts)
+    assert (found in timed) is not bool(changed_ts)
 
 
 def test_a_copy_takes_only_new_rows_unless_compaction_may_have_removed_deletes():

@@ -393,7 +393,7 @@ def test_a_cancelled_call_is_not_retried_although_its_cleanup_fails(monkeypatch)
     bench = Bench(monkeypatch, build, [IN])
     bench.send(1)
     wait_until(lambda: bench.run(0.25) or attempts)
-    [queue] = bench.task.calls.stages
+    [queue] = bench.task.calls.queues
     bench.lose()
     wait_until(lambda: queue.caller.ended_count or len(attempts) > 1)
     assert attempts == [1]

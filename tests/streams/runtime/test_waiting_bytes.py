@@ -180,7 +180,7 @@ def test_results_that_have_left_no_longer_count(monkeypatch, is_ahead):
     bench = Bench(monkeypatch, partial(large_results, is_ahead=is_ahead), parts)
     bench.send(5, 1, 2, 30, 3)
     bench.run(10)
-    [queue] = bench.task.calls.stages
+    [queue] = bench.task.calls.queues
     assert (bench.results(), queue.caller.result_bytes // len(LARGE)) == ([1, 2, 5], 1)
 
 
@@ -235,7 +235,7 @@ class HeldCall:
 @pytest.mark.parametrize("shape", ["ahead", "queue", "state"])
 def test_one_batch_of_input_makes_only_the_calls_whose_results_fit(monkeypatch, shape):
     held = HeldCall(monkeypatch, shape)
-    [queue] = held.bench.task.calls.stages
+    [queue] = held.bench.task.calls.queues
     held.run_until(lambda: queue.caller.is_throttled)
     held.bench.run(5)
     assert 11 <= len(held.called) <= 14, "ten results, and the calls that had a place by then"

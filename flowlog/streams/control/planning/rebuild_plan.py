@@ -116,7 +116,7 @@ class RebuildPlan:
     kept, deferred, missed: see `Versions`.
     reads: by topic, how many records it processes again, at most.
     repeated_calls: the steps that run again and that are async or use a resource.
-    retimed: the topics whose `ts=` has changed.
+    changed_ts: the topics whose `ts=` has changed.
     """
 
     app: str
@@ -132,7 +132,7 @@ class RebuildPlan:
     reads: Mapping[str, int] = field(default_factory=dict)
     repeated_calls: tuple[str, ...] = ()
     missed: tuple[MissedRange, ...] = ()
-    retimed: frozenset[str] = frozenset()
+    changed_ts: frozenset[str] = frozenset()
 
 
 def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOptions) -> RebuildPlan:

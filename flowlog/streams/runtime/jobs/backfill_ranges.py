@@ -24,7 +24,7 @@ from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import without_timestamp
 from flowlog.streams.stored.dead_letters import Letter
-from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, Retimed, TaskPosition
+from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, CommittedStepTime, TaskPosition
 from flowlog.streams.topology.analysis.history import history_inputs
 from flowlog.streams.topology.graph.names import changelog_topic
 from flowlog.streams.topology.graph.nodes import DeciderNode, Node
@@ -56,7 +56,7 @@ class Backfills(TaskHold):
         self._has_histories = bool(history_inputs(task_context.topology, task.sub_topology))
         self._sources = {source.topic.name: source for source in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
-        self._retimed = _stores_in(last.retimed)
+        self._behind_step_times = _stores_in(last.step_times)
         """The stores whose records get earlier times from a step."""
         self.sinks = self._sinks(last)
         """See `TaskPosition.sinks`."""
@@ -132,7 +132,7 @@ class Backfills(TaskHold):
                 self.pending[0] = replace(self.pending[0], time_ms=pipeline.time.stream_time_ms)
         finally:
             pipeline.time.stream_time_ms = time_ms
-        self._retimed = _stores_in(pipeline.time.step_times.save())
+        self._behind_step_times = _stores_in(pipeline.time.step_times.save())
         task.holds.refresh()
         pipeline.process_stages()
 
@@ -161,7 +161,7 @@ class Backfills(TaskHold):
         That is the time of the input. A step whose records get earlier times waits for the end.
         """
         return {
-            node: -1 if node.name in self._retimed else backfill.time_ms
+            node: -1 if node.name in self._behind_step_times else backfill.time_ms
             for backfill in self.pending
             if backfill.partition >= 0 or not self._sources[backfill.topic].is_repartition
             if not self._is_inherited(backfill)
@@ -339,8 +339,8 @@ class Backfills(TaskHold):
                 yield key, event, time_ms, plain, time_ms, plain.headers()
 
 
-def _stores_in(retimed: Mapping[str, Retimed]) -> set[str]:
-    return {store for time in retimed.values() for store in time.stores}
+def _stores_in(step_times: Mapping[str, CommittedStepTime]) -> set[str]:
+    return {store for time in step_times.values() for store in time.stores}
 
 
 def _follows(node: Node, names: set[str]) -> bool:

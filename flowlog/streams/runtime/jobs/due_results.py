@@ -70,7 +70,7 @@ class DueHold(TaskHold):
     def written(self) -> None:
         task = self.task
         self._is_on_disk &= bool(self.stages)
-        has_views_only = task.pipeline.views is not None and not task.calls.stages
+        has_views_only = task.pipeline.views is not None and not task.calls.queues
         self._may_defer = has_views_only and bool(self.stages) and not self._is_on_disk
         self._defers_until_s = inf
         self._defer(False)

@@ -69,7 +69,7 @@ def drop_calls(task: Task, keys_by_step: Mapping[str, Collection[bytes]]) -> Non
     of_tables = {
         key for node in task.sub_topology.stores for key in keys_by_step.get(node.name, ())
     }
-    for queue in task.calls.stages:
+    for queue in task.calls.queues:
         own = keys_by_step.get(queue.node.name, ())
         erased = [
             record

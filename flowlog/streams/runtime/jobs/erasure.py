@@ -192,7 +192,7 @@ class ErasureJob(Job[ErasureHold]):
         if (request := erased.in_progress) and is_live:
             # A task behind a repartition topic pauses at once if it makes calls. Otherwise a hanging
             # call could keep it from pausing, while all other tasks wait for it.
-            pauses_at_once = bool(hold.task.calls.stages) and not hold.task.external_topics
+            pauses_at_once = bool(hold.task.calls.queues) and not hold.task.external_topics
             goal = ErasureProgress(
                 request.number, pauses_at_once or request.number == self._deleted_number
             )

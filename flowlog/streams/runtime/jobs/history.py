@@ -61,7 +61,7 @@ class HistoryHold(TaskHold):
 
         def offset_of(topic: str) -> int:
             processed = {topic: task.progress.processed_offset(topic)}
-            return task.calls.settled_offsets(list(task.calls.queues), processed)[topic]
+            return task.calls.settled_offsets(list(task.calls.by_step), processed)[topic]
 
         return [
             name

@@ -64,7 +64,7 @@ class OpenCallsHold(TaskHold):
         calls.may_store = self._may_store
         calls.may_share_messages = lambda: self._job.may_share_messages
         calls.note_offsets(self.task.committed_offsets)
-        names = {queue.node.name for queue in calls.stages}
+        names = {queue.node.name for queue in calls.queues}
         for step, stored in self._open.items():
             if stored.has_records and step not in names:
                 raise records_without_step(step, stored)
@@ -112,7 +112,7 @@ class OpenCallsHold(TaskHold):
 
     def end_load(self) -> None:
         calls = self.task.calls
-        for queue in calls.stages:
+        for queue in calls.queues:
             if stored := self._open.get(queue.node.name):
                 rows = self._rows.pop(self._prefix(queue.node.name, stored))
                 queue.log.stored = dict.fromkeys(rows, self.start_offset)
@@ -131,18 +131,18 @@ class OpenCallsHold(TaskHold):
     def flush(self) -> None:
         task = self.task
         calls = self.task.calls
-        if self.holds_input or not (calls.stages or self._open):
+        if self.holds_input or not (calls.queues or self._open):
             return
         calls.keep_results()
         for topic, ahead in calls.look_aheads.items():
             ahead.forget_results_below(task.next_offsets.get(topic, 0))
-        flushed = {queue.node.name: self._flush_queue(queue) for queue in calls.stages}
+        flushed = {queue.node.name: self._flush_queue(queue) for queue in calls.queues}
         self._open = {step: stored for step, stored in flushed.items() if stored}
         self._settled = {}
         self._settled_by_step = {}
         if calls.has_records:
-            self._settled = calls.settled_offsets(list(calls.queues), task.next_offsets)
-            for step, queue in calls.queues.items():
+            self._settled = calls.settled_offsets(list(calls.by_step), task.next_offsets)
+            for step, queue in calls.by_step.items():
                 offsets = calls.settled_offsets([step], task.next_offsets)
                 if queue.records and offsets != self._settled:
                     self._settled_by_step[step.name] = offsets
@@ -193,7 +193,7 @@ class OpenCallsHold(TaskHold):
         }
 
     def written(self) -> None:
-        if self.task.calls.stages:
+        if self.task.calls.queues:
             self._was_time_held = self._is_time_held()
             self.task.calls.note_offsets(self.task.committed_offsets)
 

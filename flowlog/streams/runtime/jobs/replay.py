@@ -131,7 +131,7 @@ class ReplayJob(Job[ReplayHold]):
     def need(self, hold: ReplayHold) -> Need | None:
         """A letter's task waits for all its calls, so it first works off those that have no place yet."""
         has_backlog = any(
-            len(queue.records) > queue.node.concurrency for queue in hold.task.calls.stages
+            len(queue.records) > queue.node.concurrency for queue in hold.task.calls.queues
         )
         return Need.TURN if hold.task.is_loaded and not has_backlog else None
 

@@ -178,7 +178,7 @@ def _calls(session: Session) -> Iterator[CallsReport]:
             reason = shortened(excerpt(pause.reason), REPORTED_CHARACTERS)
             yield CallsReport(step.name, pause_s=pause.until_s - now_s, pause_reason=reason)
     for task in list(session.tasks.running.values()):
-        for queue in task.calls.stages:
+        for queue in task.calls.queues:
             if waiting := len(queue.records):
                 yield CallsReport(queue.node.name, waiting, queue.waited_s())
 
@@ -240,7 +240,7 @@ def _wait_of(task: Task) -> tuple[str, str]:
         if isinstance(hold, WaitingHold) and hold.wait:
             return "source", hold.wait
     if steps := [
-        stage.node.name for stage in task.calls.stages if stage.is_waiting or stage.is_full
+        queue.node.name for queue in task.calls.queues if queue.is_waiting or queue.is_full
     ]:
         return "calls", f"the calls of {', '.join(steps)}"
     try:
@@ -248,7 +248,7 @@ def _wait_of(task: Task) -> tuple[str, str]:
     except RuntimeError, LookupError, ValueError:  # The task thread changed what it was reading.
         wait = None
     if wait is None and (
-        steps := [stage.node.name for stage in task.calls.stages if stage.records]
+        steps := [queue.node.name for queue in task.calls.queues if queue.records]
     ):
         return "calls", f"the calls of {', '.join(steps)}"
     return ("", "") if wait is None else (wait.reason.value, str(wait))

@@ -92,7 +92,7 @@ class AsyncStage(CallQueue):
         super().__init__(node, tools, run)
         self.inputs: Sequence[list[Any]] = ([],)
         self.batcher = None if options.batch is None else Batcher.of(self.caller, tools.pool)
-        self.calls: list[Call] = []
+        self.ended_ahead: list[Call] = []
         """The ended calls for the first rows of `inputs`. `LookAhead` adds them."""
         self._kept: dict[int, bytes] = {}
         """By offset, the stored results of messages that the task has not taken."""
@@ -137,9 +137,9 @@ class AsyncStage(CallQueue):
     def _take_rows(self, stream_time_ms: int) -> None:
         """Send each buffered row on one of the three ways."""
         rows = self.inputs[0].copy()
-        ended = self.calls
+        ended = self.ended_ahead
         self.inputs[0].clear()
-        self.calls = []
+        self.ended_ahead = []
         self._tools.counts["records"] += len(rows)
         if not self.may_suspend:
             ended = [self._call_at_once(row) for row in rows]

@@ -156,7 +156,7 @@ class Chains:
                 arguments[parameter] = task_context.global_rows.reader_of(table)
             else:
                 arguments[parameter] = table.lookup(self._stages.context_of(table))
-        for parameter, step in chain.retimers.items():
+        for parameter, step in chain.step_times.items():
             arguments[parameter] = pipeline.time.step_times.by_step[step.name]
         for parameter, step in chain.counts.items():
             arguments[parameter] = pipeline.tally.steps[step.name]

@@ -269,7 +269,7 @@ class LookAhead:
         if stage.node in self._current.errors:
             raise self._current.errors[stage.node]
         stage.inputs[0].append(row)
-        stage.calls.append(self._current.calls[stage.node])
+        stage.ended_ahead.append(self._current.calls[stage.node])
 
     # Commits
 

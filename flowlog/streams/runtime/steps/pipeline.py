@@ -239,7 +239,7 @@ class Pipeline:
         time = self.time
         step_times = time.step_times
         for stage in stages:
-            if not (self.calls.stages or step_times.is_on or step_times.unused):
+            if not (self.calls.queues or step_times.is_on or step_times.unused):
                 stage.process(time.stream_time_ms)  # The common case: all steps have this time.
                 continue
             self._give_turn(stage)
@@ -330,7 +330,7 @@ class Pipeline:
         time_ms = self._give_turn(stage)
         if isinstance(stage, OperatorStage):
             stage.catch_up(time_ms)
-        if queue := self.calls.queues.get(stage.node):
+        if queue := self.calls.by_step.get(stage.node):
             queue.prepare_commit()
         return stage.node not in self.lifecycle.waiting_steps
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from flowlog.streams.progress.step_time import StepTime
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.positions import Retimed, TaskPosition
+from flowlog.streams.stored.positions import CommittedStepTime, TaskPosition
 from flowlog.streams.topology.analysis.calls import steps_behind
 from flowlog.streams.topology.analysis.delays import may_backdate, output_delay_ms
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
@@ -52,9 +52,9 @@ class StepTimes:
         timed = {node for nodes in self._timed.values() for node in nodes}
         self.unused: set[Node] = {node for node in timed if _is_unused(node, stores, last)}
         """The steps that have never had a record."""
-        for name, retimed in last.retimed.items():
-            for heir in self._heirs(name, retimed.stores):
-                self.by_step[heir].restore(retimed.state)
+        for name, saved in last.step_times.items():
+            for heir in self._heirs(name, saved.stores):
+                self.by_step[heir].restore(saved.state)
                 self.is_on = True
 
     def _add(self, sub_topology: SubTopology, step: Node, *, has_one_partition: bool) -> None:
@@ -141,18 +141,21 @@ class StepTimes:
             if time.is_on:
                 stores = (node.name for node in self._timed[name] if node.name in live.stores)
                 time.advance(max(map(live.time_of, stores), default=-1))
-                if not self._timed[name] and name in live.retimed:
-                    time.advance(live.retimed[name].state.time_ms)
+                if not self._timed[name] and name in live.step_times:
+                    time.advance(live.step_times[name].state.time_ms)
         return self.save() != before
 
     def position_fields(self) -> dict[str, Any]:
         """What a commit keeps."""
-        return {"retimed": self.save(), "unused": tuple(sorted(node.name for node in self.unused))}
-
-    def save(self) -> dict[str, Retimed]:
-        """See `TaskPosition.retimed`."""
         return {
-            name: Retimed(time.save(), tuple(node.name for node in self._timed[name]))
+            "step_times": self.save(),
+            "unused": tuple(sorted(node.name for node in self.unused)),
+        }
+
+    def save(self) -> dict[str, CommittedStepTime]:
+        """See `TaskPosition.step_times`."""
+        return {
+            name: CommittedStepTime(time.save(), tuple(node.name for node in self._timed[name]))
             for name, time in self.by_step.items()
             if time.is_on
         }

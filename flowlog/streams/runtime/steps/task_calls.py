@@ -56,9 +56,9 @@ class TaskCalls:
     ) -> None:
         self.unloaded = dict(unloaded)
         """By step, what the last commit has stored, until `jobs.open_calls` has read it."""
-        self.stages: list[CallQueue] = []
-        """The steps that use the pool."""
-        self.queues: dict[Node, CallQueue] = {}
+        self.queues: list[CallQueue] = []
+        """The queues of the steps that use the pool."""
+        self.by_step: dict[Node, CallQueue] = {}
         self.look_aheads: dict[str, LookAhead] = {}
         self.held: set[Node] = set()
         """The steps that run after several turns of the inputs, not after each."""
@@ -83,12 +83,12 @@ class TaskCalls:
         """Take over the queues of the task's async steps, and decide how each one waits."""
         topology = self._topology
         sub_topology = self._sub_topology
-        self.stages = [
+        self.queues = [
             queue for queue in queues if queue.may_suspend and queue.node not in topology.off
         ]
-        self.queues = {queue.node: queue for queue in self.stages}
+        self.by_step = {queue.node: queue for queue in self.queues}
         may_be_ahead: dict[Node, AsyncStage] = {}
-        for queue in self.stages:
+        for queue in self.queues:
             goes_past = may_go_past(topology, sub_topology, queue.node)
             queue.rules = self._rules_of(queue, goes_past=goes_past)
             is_queued = goes_past and queue.node.options.independent
@@ -101,7 +101,7 @@ class TaskCalls:
                 continue
             if look_ahead := LookAhead(source, may_be_ahead, self._pool, heartbeat):
                 self.look_aheads[source.topic.name] = look_ahead
-        self.held = _held_steps(sub_topology, self.stages)
+        self.held = _held_steps(sub_topology, self.queues)
 
     def _rules_of(self, queue: CallQueue, *, goes_past: bool) -> QueueRules:
         node = queue.node
@@ -129,20 +129,20 @@ class TaskCalls:
     @property
     def may_go_on(self) -> bool:
         """Whether all calls that the task waits for have ended."""
-        return all(stage.may_go_on for stage in self.stages)
+        return all(queue.may_go_on for queue in self.queues)
 
     @property
     def is_full(self) -> bool:
-        return any(stage.is_full for stage in self.stages)
+        return any(queue.is_full for queue in self.queues)
 
     @property
     def has_records(self) -> bool:
         """Whether the task has passed records whose results are still to come."""
-        return any(stage.records or self.has_stored(stage.node) for stage in self.stages)
+        return any(queue.records or self.has_stored(queue.node) for queue in self.queues)
 
     @property
     def has_news(self) -> bool:
-        return any(stage.has_news for stage in self.stages)
+        return any(queue.has_news for queue in self.queues)
 
     @property
     def has_results_to_keep(self) -> bool:
@@ -159,7 +159,7 @@ class TaskCalls:
     @property
     def is_running(self) -> bool:
         """Whether any of its calls has not ended."""
-        return any(stage.is_running for stage in self.stages) or any(
+        return any(queue.is_running for queue in self.queues) or any(
             ahead.ready_count(ahead.seen_count) < ahead.seen_count
             for ahead in self.look_aheads.values()
         )
@@ -167,25 +167,25 @@ class TaskCalls:
     @property
     def oldest_s(self) -> float:
         """Since when its oldest record has waited for a call; inf if none waits."""
-        holds = (self._hold_of(stage.node) for stage in self.stages)
+        holds = (self._hold_of(queue.node) for queue in self.queues)
         return min((hold.since_s for hold in holds if hold), default=inf)
 
     @property
     def longest_s(self) -> float:
         """The duration of the slowest recent call."""
-        return max(stage.longest_s for stage in self.stages)
+        return max(queue.longest_s for queue in self.queues)
 
     def poll(self) -> None:
         """Let the queues start what is due. Called in each pass of the loop."""
-        for stage in self.stages:
-            if self.leave_by_s < inf and not self._has_time_for_calls(stage):
-                stage.stop_starting()
-            stage.poll()
+        for queue in self.queues:
+            if self.leave_by_s < inf and not self._has_time_for_calls(queue):
+                queue.stop_starting()
+            queue.poll()
 
-    def _has_time_for_calls(self, stage: CallQueue) -> bool:
+    def _has_time_for_calls(self, queue: CallQueue) -> bool:
         """Whether a call that starts now is likely to end before the task leaves."""
         now_s = self._pool.now_s()
-        return now_s < self._start_until_s and now_s + 2 * stage.slowest_call_s() < self.leave_by_s
+        return now_s < self._start_until_s and now_s + 2 * queue.slowest_call_s() < self.leave_by_s
 
     def look_ahead(self, inputs: Inputs) -> None:
         """Start the calls for more of the buffered messages."""
@@ -200,7 +200,7 @@ class TaskCalls:
 
     def allowed_count(self, topic: str, limit: int) -> int:
         """How many of a topic's next messages the task may take, at most `limit`."""
-        if self.stages and topic in self._one_by_one:  # It cannot wait within a batch.
+        if self.queues and topic in self._one_by_one:  # It cannot wait within a batch.
             limit = 1
         ahead = self.look_aheads.get(topic)
         return limit if ahead is None else ahead.ready_count(limit)
@@ -229,17 +229,17 @@ class TaskCalls:
     def _hold_of(self, step: Node) -> CallHold | None:
         if step.concurrency and self.has_stored(step):
             return CallHold(self.unloaded[step.name].time_ms, -1, -inf)
-        if step not in self.queues or not self.queues[step].records:
+        if step not in self.by_step or not self.by_step[step].records:
             return None
-        oldest = next(iter(self.queues[step].records.values()))
+        oldest = next(iter(self.by_step[step].records.values()))
         return CallHold(oldest.hold_ms, oldest.row[ROW_TIMESTAMP], oldest.since_s)
 
     def settled_offsets(self, steps: Sequence[Node], offsets: Mapping[str, int]) -> dict[str, int]:
         """The offsets below which no record waits in these steps, if the task has read up to `offsets`."""
         settled = dict(offsets)
         for step in steps:
-            if step in self.queues and self.queues[step].records:
-                oldest = next(iter(self.queues[step].records.values()))
+            if step in self.by_step and self.by_step[step].records:
+                oldest = next(iter(self.by_step[step].records.values()))
                 settled = {
                     topic: min(offset, oldest.offsets.get(topic, 0))
                     for topic, offset in settled.items()
@@ -248,7 +248,7 @@ class TaskCalls:
 
     def note_offsets(self, offsets: Mapping[str, int]) -> None:
         """The task has committed these. A step's next records may still come from an earlier queue."""
-        for step, queue in self.queues.items():
+        for step, queue in self.by_step.items():
             queue.offsets = self.settled_offsets(self._calls_before.get(step, ()), offsets)
 
     def keep_results(self) -> None:
@@ -269,8 +269,8 @@ class TaskCalls:
             return
         self._start_until_s = (self._pool.now_s() + end_s) / 2
         self.leave_by_s = end_s
-        for stage in self.stages:
-            stage.leave_by_s = end_s
+        for queue in self.queues:
+            queue.leave_by_s = end_s
         for ahead in self.look_aheads.values():
             ahead.drop_unstarted()
 
@@ -279,8 +279,8 @@ class TaskCalls:
         self.leave_by_s = self._start_until_s = inf
         for ahead in self.look_aheads.values():
             ahead.clear()
-        for stage in self.stages:
-            stage.cancel()
+        for queue in self.queues:
+            queue.cancel()
 
 
 def may_query(sub_topology: SubTopology) -> bool:
@@ -289,13 +289,13 @@ def may_query(sub_topology: SubTopology) -> bool:
     return any(may_suspend(function.call) for node in nodes for function in node.functions)
 
 
-def _held_steps(sub_topology: SubTopology, stages: Sequence[CallQueue]) -> set[Node]:
+def _held_steps(sub_topology: SubTopology, queues: Sequence[CallQueue]) -> set[Node]:
     """The steps for `TaskCalls.held`.
 
     Inputs may alternate with every record, so a turn alone would run one call at a time.
     """
     sources = sub_topology.sources
-    if not stages or len(sources) == 1 or any(source.is_one_by_one for source in sources):
+    if not queues or len(sources) == 1 or any(source.is_one_by_one for source in sources):
         return set()
-    held = sub_topology.independent_from(stages[0].node)
-    return held if held.issuperset(stage.node for stage in stages) else set()
+    held = sub_topology.independent_from(queues[0].node)
+    return held if held.issuperset(queue.node for queue in queues) else set()

@@ -85,7 +85,7 @@ class KeyTimesHold(TaskHold):
         if not task.calls.has_records:
             return True
         processed = {topic: task.progress.processed_offset(topic) for topic in self._offsets}
-        settled = task.calls.settled_offsets(list(task.calls.queues), processed)
+        settled = task.calls.settled_offsets(list(task.calls.by_step), processed)
         return all(settled[topic] >= offset for topic, offset in self._offsets.items())
 
     def close_idle(self, now_s: float, idle_tables: Collection[str]) -> None:

@@ -233,7 +233,7 @@ class Task:
     @property
     def is_resting(self) -> bool:
         """Whether `process` would find nothing to do, and nothing to note."""
-        return not (self.wall_timers.may_be_due or self.calls.stages or any(self.inputs.topics))
+        return not (self.wall_timers.may_be_due or self.calls.queues or any(self.inputs.topics))
 
     def process(self, limit: int = ALL) -> int:
         """Process the next messages or wall-clock timers, at most `limit`; return how many.
@@ -255,7 +255,7 @@ class Task:
             while count < limit and (more := self._take_turn(limit - count)):
                 count += more
             self.pipeline.process_stages()
-        elif count and len(self.inputs.topics) > 1 and not self.calls.stages:
+        elif count and len(self.inputs.topics) > 1 and not self.calls.queues:
             # Where the times of two topics alternate, a turn has a single message.
             while count < limit and not self.holds.holds_input and not self.wall_timers.may_be_due:
                 if not (more := self._take_turn(limit - count)):
@@ -266,7 +266,7 @@ class Task:
     def _take_turn(self, limit: int) -> int:
         """Process messages of the input whose turn it is; return how many."""
         # `TRAIL` names the first batches of a process, to find a record that crashes it.
-        if TRAIL.batches_left and not (self.calls.stages or self.pipeline.takes_frames):
+        if TRAIL.batches_left and not (self.calls.queues or self.pipeline.takes_frames):
             limit = TRAIL.limit(self.parts, limit)
         if self.pipeline.views is not None:  # A message for views may have many rows.
             limit = turn_size(self.inputs.topics[0].peek(0, limit)) or limit

@@ -89,7 +89,7 @@ class CodeWriter:
         self._contexts: dict[str, tuple[Node, Serde[Any]]] = {}
         self._aheads: dict[str, str | None] = {}
         self._units: dict[str, Node] = {}
-        self._retimers: dict[str, Node] = {}
+        self._step_times: dict[str, Node] = {}
         self._counts: dict[str, Node] = {}
         self._outcomes: dict[str, str] = {}
         """By the local variable that counts, the expression that it is added to."""
@@ -170,7 +170,7 @@ class CodeWriter:
 
     def _step_time(self, node: Node) -> str:
         name = self._name_for("step_time")
-        self._retimers[name] = node
+        self._step_times[name] = node
         return name
 
     def _clock_of(self, topic: Topic[Any, Any]) -> str:
@@ -238,7 +238,7 @@ class CodeWriter:
             *self._contexts,
             *self._aheads,
             *self._units,
-            *self._retimers,
+            *self._step_times,
             *self._counts,
         )
         head = f"def make({', '.join(parameters)}):"
@@ -260,7 +260,7 @@ class CodeWriter:
             contexts=self._contexts,
             aheads=self._aheads,
             units=self._units,
-            retimers=self._retimers,
+            step_times=self._step_times,
             counts=self._counts,
             step_lines=step_lines,
             input_lines=(None, *self._inputs, None),

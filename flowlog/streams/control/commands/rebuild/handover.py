@@ -135,7 +135,7 @@ def lagging_topic(
     topology: Topology,
     now: ProgressPair,
     timed: Mapping[str, str],
-    retimed: Collection[str] = (),
+    changed_ts: Collection[str] = (),
     *,
     has_failures: bool = False,
 ) -> str:
@@ -147,7 +147,7 @@ def lagging_topic(
     Upstream topics come first: the windows that close there must not be late downstream.
 
     Args:
-        retimed: see `RebuildPlan`.
+        changed_ts: see `RebuildPlan`.
         has_failures: the user has accepted records that fail only in the new version. They may not
             have moved its time, so only the code shows whether the inputs have the same times.
     """
@@ -163,14 +163,18 @@ def lagging_topic(
         }
         is_split = topology.placement.number and max(live.values()) <= max(times.values())
         if all(time_ms <= live[number] for number, time_ms in times.items()) and (
-            is_split or _has_same_input_times(topology, now, topic, retimed, has_failures)
+            is_split or _has_same_input_times(topology, now, topic, changed_ts, has_failures)
         ):
             return topic
     return ""
 
 
 def _has_same_input_times(
-    topology: Topology, now: ProgressPair, topic: str, retimed: Collection[str], has_failures: bool
+    topology: Topology,
+    now: ProgressPair,
+    topic: str,
+    changed_ts: Collection[str],
+    has_failures: bool,
 ) -> bool:
     """Whether both versions give the same times to the inputs before a topic's readers.
 
@@ -178,7 +182,7 @@ def _has_same_input_times(
     """
     timed = (node for node in topology.sub_topology_of(topic).stores if node.time.affects_results)
     inputs = {topic, *(name for node in timed for name in source_topics(node))}
-    if has_failures and inputs.isdisjoint(retimed):
+    if has_failures and inputs.isdisjoint(changed_ts):
         return True
     direct = {
         name
@@ -190,7 +194,7 @@ def _has_same_input_times(
         for name in inputs.intersection(sub_topology.topics)
     }
     shared = [part for part in now.new.times if part.topic in direct and part in now.live.times]
-    return (inputs - direct).isdisjoint(retimed) and all(
+    return (inputs - direct).isdisjoint(changed_ts) and all(
         now.new.times[part] == now.live.times[part] for part in shared
     )
 

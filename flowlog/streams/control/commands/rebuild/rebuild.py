@@ -118,7 +118,7 @@ class Rebuild:
         self._name = uuid4().hex
         self._disagreement_count = self._wait_count = 0
         self._try_count = 0
-        self._retimed = frozenset[str]()
+        self._changed_ts = frozenset[str]()
         self._next_try_s = 0.0
 
     def versions(self) -> Versions:
@@ -188,7 +188,7 @@ class Rebuild:
         if self.options.checks_connectors:
             check_connectors(self._admin, self._topology)
         stays = self.options.kind == "promote"
-        self._retimed = plan.retimed
+        self._changed_ts = plan.changed_ts
         try:
             self._begin(plan)
             switch = VersionSwitch(self._admin, self._topology, plan, self.options)
@@ -461,7 +461,7 @@ class Rebuild:
         self, versions: Versions, now: ProgressPair, timed: Mapping[str, str], switch: VersionSwitch
     ) -> str:
         """See `lagging_topic`. Raises StateError, REBUILD_FAILURES: these explain most differences."""
-        find = partial(lagging_topic, self._topology, now, timed, self._retimed)
+        find = partial(lagging_topic, self._topology, now, timed, self._changed_ts)
         if topic := find():
             return topic
         failures = switch.new_failures(versions)
