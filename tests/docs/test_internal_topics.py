@@ -9,7 +9,7 @@ from tests.docs.blocks import DOCS, ROOT
 
 # An f-string that begins with the app's name, and ends in fixed text: f"{app}-{name}-sink".
 SPELLED_OUT = re.compile(
-    r'f"\{(?:(?:\w+\.)*_?app(?:\.name)?|name_and_version\(app\)\[0\])\}((?:[-.]\{[\w.]+\})*[-.][a-z-]*[a-z])"'
+    r'f"\{(?:(?:\w+\.)*_?app(?:\.name)?|name_and_version\(app\)\.name)\}((?:[-.]\{[\w.]+\})*[-.][a-z-]*[a-z])"'
 )
 NO_TOPICS = {"shop-upgrade", "shop.copy", "shop.json", "shop.withdrawn"}
 """Two transactional ids, and two files of `flowlog dev`."""

@@ -128,7 +128,7 @@ def test_a_bad_key_or_row_fails_only_its_own_lookup(shop, monkeypatch):
             raise FlowlogError("the row is damaged")
         return state
 
-    monkeypatch.setattr(shop.client.node("prices")[1], "result_of", fail_for_zero)
+    monkeypatch.setattr(shop.client.placed("prices").node, "result_of", fail_for_zero)
     wrong_type, damaged, *others = shop.get_each([7, *PRICES])
     assert isinstance(wrong_type, ConfigError)
     assert "the row is damaged" in str(damaged)
