@@ -412,3 +412,22 @@ def test_the_older_of_two_calls_holds_the_time_of_a_topic_that_both_lead_to(monk
         bench.run(1)
     holds = [task.calls.watermark_holds() for task in bench.session.tasks.running.values()]
     assert [hold.timestamp_ms for by_topic in holds for hold in by_topic.values()] == [1_000]
+
+
+def test_a_window_stays_open_for_a_call_that_a_later_record_overtakes(monkeypatch):
+    def before_window(bench, app, source):
+        called = app.stream(source, independent=True)(bench.call)
+
+        @app.table(called, window=fl.tumbling("5s", grace=0), emit="close")
+        def totals(total: int, seconds: int) -> int:
+            return total + seconds
+
+        totals.to(app.topic("totals", key=fl.Windowed[str], value=int))
+
+    bench = Bench(monkeypatch, before_window)
+    for key, seconds, time_ms in (b"a", 1, 500), (b"a", 20, 1_000), (b"b", 2, 9_000):
+        bench.write(IN, row=(key, b"%d" % seconds, time_ms, None, None))
+    bench.run(5)
+    assert (bench.committed[IN], bench.results("totals")) == (3, [])
+    bench.run(20)
+    assert bench.results("totals") == [21]
