@@ -134,7 +134,7 @@ class Committer:
         return not any(task.calls.is_running or task.calls.has_news for task in leaving)
 
     def _may_end_flush(self, task: Task, released: Collection[TaskId]) -> bool:
-        return task.state.is_flushing and (task.id in released or not task.holds.holds_commit)
+        return task.state.is_flushing and (task.id in released or not task.holds.blocks_flush)
 
     def _commit(self, tasks: Sequence[Task], released: Collection[TaskId], end_s: float) -> bool:
         context = self._context

@@ -140,7 +140,7 @@ class LivePacing(Pacing):
             wait_s = ENDING_S
         if load.awaits_calls:
             wait_s = min(wait_s, load.call_check_s)
-        if load.can_commit:
+        if load.wants_commit:
             wait_s = min(wait_s, max(0.0, load.last_commit_s + self._interval_s - now_s))
         return PollWait(wait_s)
 

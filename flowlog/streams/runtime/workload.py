@@ -72,7 +72,7 @@ class Workload:
     def has_due_work(self) -> bool:
         """Whether a task has work to commit, or timers and expired rows to see to."""
         for task in self._tasks:
-            is_due = task.wall_timers.may_be_due or task.pipeline.is_expiring
+            is_due = task.wall_timers.may_be_due or task.pipeline.has_cleanup
             if task.is_dirty or (is_due and not task.holds.holds_input):
                 return True
         return False
@@ -128,8 +128,8 @@ class Workload:
         return self._committer.last_commit_s
 
     @property
-    def can_commit(self) -> bool:
-        return any(task.can_commit for task in self._tasks)
+    def wants_commit(self) -> bool:
+        return any(task.wants_commit for task in self._tasks)
 
     @property
     def owes_commit(self) -> bool:
@@ -138,7 +138,7 @@ class Workload:
 
     def changed_rows(self) -> tuple[int, int]:
         """How many rows the next commit covers, and how many of those have expired."""
-        pipelines = [task.pipeline for task in self._tasks if task.can_commit]
+        pipelines = [task.pipeline for task in self._tasks if task.wants_commit]
         dirty_count = sum(pipeline.dirty_count() for pipeline in pipelines)
         return dirty_count, sum(pipeline.expired_count() for pipeline in pipelines)
 

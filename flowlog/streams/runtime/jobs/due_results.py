@@ -138,7 +138,7 @@ class DueResultsJob(Job[DueHold]):
         return DueHold(task, last.due)
 
     def poll(self, holds: Sequence[DueHold]) -> Sequence[DueHold]:
-        return [hold for hold in holds if hold.stages or hold.task.pipeline.is_expiring]
+        return [hold for hold in holds if hold.stages or hold.task.pipeline.has_cleanup]
 
     def need(self, hold: DueHold) -> Need:
         return Need.TURN if hold.stages else Need.NOTHING

@@ -115,7 +115,7 @@ class OpenCallsHold(TaskHold):
         for queue in calls.queues:
             if stored := self._open.get(queue.node.name):
                 rows = self._rows.pop(self._prefix(queue.node.name, stored))
-                queue.log.stored = dict.fromkeys(rows, self.start_offset)
+                queue.call_log.stored = dict.fromkeys(rows, self.start_offset)
                 queue.load(rows, self._settled | self._settled_by_step.get(queue.node.name, {}))
         for prefix, rows in self._rows.items():  # The results of steps that are gone.
             self._write(prefix, dict.fromkeys(rows))
@@ -148,15 +148,15 @@ class OpenCallsHold(TaskHold):
                     self._settled_by_step[step.name] = offsets
 
     def _flush_queue(self, queue: CallQueue) -> OpenCalls | None:
-        changes = queue.log.take_changes(self._job.end_offset)
+        changes = queue.call_log.take_changes(self._job.end_offset)
         before = self._open.get(queue.node.name)
-        if not changes and not queue.log.stored:
+        if not changes and not queue.call_log.stored:
             return None
         stored = OpenCalls(
             before.topic if before else self._topic_of(queue),
             before.commit_number if before else self.task.committed_position.commit_number,
-            start_offset=min(queue.log.stored.values(), default=0),
-            count=len(queue.log.stored),
+            start_offset=min(queue.call_log.stored.values(), default=0),
+            count=len(queue.call_log.stored),
             has_records=bool(queue.records),
             time_ms=-1 if queue.hold_ms is None else int(queue.hold_ms),
             has_events=queue.follows_aggregate,

@@ -44,7 +44,7 @@ class Scheduler:
         self._stack.close()
 
     def join(self, task: Task, last: TaskPosition) -> list[TaskHold]:
-        """See `JoinJobs`."""
+        """See `MakeJobHolds`."""
         return [job.join(task, last) for job in self._jobs]
 
     def catch_up(self, topics: Collection[str]) -> None:
@@ -108,6 +108,6 @@ def _is_ready(task: Task, need: Need, free: Collection[Task]) -> bool:
 
 def _waits_for_commit(task: Task, need: Need) -> bool:
     """Whether a commit would make the task ready. None does while its async calls are running."""
-    if need is Need.NOTHING or task.holds.holds_commit:
+    if need is Need.NOTHING or task.holds.blocks_flush:
         return False
     return not (task.state is RUNNING if need is Need.TURN else task.is_at_commit)

@@ -81,8 +81,8 @@ class Failures:
         self._replay: tuple[Node, Any, Dlq] | None = None
         self.is_erased: Callable[[Node | None, bytes | None, Any], bool] = lambda *_: False
         """See `OldRecords.is_old_failure`."""
-        self.hold: Callable[[Exception, Node, Given], bool] = lambda *_: False
-        """See `Unreported.hold`."""
+        self.postpone: Callable[[Exception, Node, Given], bool] = lambda *_: False
+        """See `Unreported.postpone`."""
         self.look_up: Callable[[StoreNode, bytes], tuple[Any, int]] = lambda *_: (None, -1)
         """Returns a key's row in a table of the task, and its time."""
 
@@ -90,7 +90,7 @@ class Failures:
         """If this message fails in this step it becomes a letter again, whatever the step's policy."""
         self._replay = step, message, Dlq(topic)
 
-    def end_replay(self) -> None:
+    def end_dead_letter_replay(self) -> None:
         """The task takes input again."""
         self._replay = None
 
@@ -128,7 +128,7 @@ class Failures:
         goes_on = isinstance(error, NotStorableError) and policy != STOP
         if isinstance(error, ProcessingError | StateError | RegistryError) and not goes_on:
             raise error
-        if may_wait and step and isinstance(given, Given) and self.hold(error, step, given):
+        if may_wait and step and isinstance(given, Given) and self.postpone(error, step, given):
             return
         if step and isinstance(given, Given) and self._is_due_to_empty_total(step, given):
             return

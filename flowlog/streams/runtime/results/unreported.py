@@ -62,7 +62,7 @@ class Unreported:
             filter(None, (self._kept(store).oldest_commit for store in self.stores)), default=0
         )
 
-    def hold(self, error: Exception, step: Node, given: Given) -> bool:
+    def postpone(self, error: Exception, step: Node, given: Given) -> bool:
         """Keep a failure for later; False if it has to be reported at once."""
         if step not in self._by_step or given.key is None:
             return False

@@ -206,7 +206,7 @@ class AsyncStage(CallQueue):
             return self.caller.task
         return None if key is None or self._ordered == "none" else (self.caller.task, key)
 
-    def start(self, calls: list[Call]) -> None:
+    def submit(self, calls: list[Call]) -> None:
         """Hand calls to the pool, or to the next batches."""
         if self.batcher is None:
             self._pool.start(calls)
@@ -217,7 +217,7 @@ class AsyncStage(CallQueue):
         """Call the function for queued records. Each keeps a copy, as the call may change its values."""
         calls = []
         for record in records:
-            if record.is_called:
+            if record.has_returned:
                 record.is_done = True
             elif self._may_start:
                 key, values, timestamp_ms, message, time_ms, headers = record.row
@@ -230,10 +230,10 @@ class AsyncStage(CallQueue):
                 if self._gets_latest_rows and message is None and key is not None:
                     self._update_calls[key] = call
                 calls.append(call)
-        self.start(calls)
+        self.submit(calls)
 
     def _take_end(self, call: Call, record: OpenRecord) -> None:
-        record.is_called = True
+        record.has_returned = True
         record.is_done = True
         key = record.row[ROW_KEY]
         if self._update_calls.get(key) is call:
@@ -309,7 +309,7 @@ class AsyncStage(CallQueue):
         if not call.is_done or call.is_cancelled or isinstance(call.result, BaseException):
             return False
         try:
-            self._kept[message.offset()] = self.log.put_results(
+            self._kept[message.offset()] = self.call_log.put_results(
                 message, self._results_of(call), self._sends_of(call)
             )
         except Exception as error:  # A serde may raise anything.
@@ -324,7 +324,7 @@ class AsyncStage(CallQueue):
 
     def _forget_result(self, offset: int) -> None:
         del self._kept[offset]
-        self.log.delete(offset)
+        self.call_log.delete(offset)
 
     def _load_results(self, offset: int, row: bytes) -> None:
         if self.is_ahead:
@@ -337,16 +337,16 @@ class AsyncStage(CallQueue):
         if not self._kept or message.offset() not in self._kept:
             return
         kept = decode_call(self._kept[message.offset()])
-        if kept.timestamp_ms != message.timestamp()[1] or kept.code != self.log.code:
+        if kept.timestamp_ms != message.timestamp()[1] or kept.code != self.call_log.code:
             self._forget_result(message.offset())  # The topic or the function has been replaced.
             return
         try:
-            results = self.log.results_of(kept)
+            results = self.call_log.results_of(kept)
         except Exception:  # The step's type has changed, so the new code is called.
             return
         if (kept.sends and self._is_bare) or not (self._gives_many or len(results) == 1):
             return  # Likewise.
         if kept.sends:
-            call.arguments[0].sends = self.log.sends_of(kept, message)
+            call.arguments[0].sends = self.call_log.sends_of(kept, message)
         call.result = results if self._gives_many else results[0]
         call.is_done = True

@@ -104,7 +104,7 @@ class FrameWay(BatchWay):
         self._count(node, len(messages))
         pipeline.time.stream_time_ms = max(pipeline.time.stream_time_ms, latest_ms)
         if results:
-            pipeline.follow(node, results)
+            pipeline.forward(node, results)
 
     def _frame_of(self, step: FrameStep, messages: Sequence[Any]) -> tuple[Any, int]:
         """The messages as a frame, and its latest time. It raises if any record is unusual."""

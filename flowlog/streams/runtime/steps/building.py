@@ -99,7 +99,7 @@ class Stages:
                 make = partial(StateCallStage, cast(StatefulNode, node), self._call_tools(node))
             self._built[node] = make(
                 self.context_of(node),
-                partial(self._pipeline.follow, node),
+                partial(self._pipeline.forward, node),
                 delay_ms=self._delays_ms[node],
                 late=[self._late(node, serde) for serde in node.input_serdes],
                 partly_late=self._late_records(node, PARTLY_LATE),
@@ -130,7 +130,7 @@ class Stages:
             prepare_send=partial(writer.prepare_send, node),
             add_sent=writer.add_sent,
             fail=writer.on_failure(node),
-            then=partial(pipeline.follow, node),
+            then=partial(pipeline.forward, node),
             counts=pipeline.tally.steps[node.name],
             traces=writer.traces,
             time_ms=pipeline.time.time_of(node),

@@ -59,7 +59,7 @@ class OpenRecord:
     offsets: by topic, the task's committed offsets before it read what has led to this record.
     size_bytes, result_bytes: of its values, and of the results that it has.
     id_number, id: for `ctx.id`; see `RecordIds`. Only a record that was stored has the latter.
-    is_called: its own call has ended. In a step with timers, calls of those may still follow.
+    has_returned: its own call has ended. In a step with timers, calls of those may still follow.
     is_stored: it has not changed since its row was made.
     wall_ms: the key's wall-clock timers up to this time fire in its turn.
     """
@@ -76,7 +76,7 @@ class OpenRecord:
     id_number: int = 0
     id: str = ""
     trace: Any = None
-    is_called: bool = False
+    has_returned: bool = False
     is_done: bool = False
     is_stored: bool = False
     wall_ms: int = -1
@@ -120,7 +120,7 @@ class CallLog:
         """Have the next commit store a record with the results that it has."""
         key, values, timestamp_ms, cause, stream_time_ms, headers = record.row
         encoded = None
-        if not record.is_called:
+        if not record.has_returned:
             encoded = [
                 None if value is None else serde.encode(whole_value(value))
                 for serde, value in zip(self._argument_serdes, values, strict=True)
@@ -203,7 +203,7 @@ class CallLog:
             offsets,
             since_s=0.0,
             id=stored.id,
-            is_called=stored.values is None,
+            has_returned=stored.values is None,
             is_done=stored.is_done,
             wall_ms=stored.wall_ms,
             sends=self.sends_of(call, cause),
@@ -230,7 +230,7 @@ class CallLog:
                     )
                 )
         record.results = results
-        if not record.is_called:
+        if not record.has_returned:
             values = tuple(
                 None if value is None else serde.decode(value)
                 for serde, value in zip(self._argument_serdes, encoded, strict=True)

@@ -96,7 +96,7 @@ class CallTools:
 class QueueRules:
     """The rules for an async step's queue that follow from the step's place in the app.
 
-    may_go_on: whether the task may go on, and commit, while the queue has records.
+    may_go_past: whether the task may go on, and commit, while the queue has records.
     may_share_messages: whether a commit may store a message once for all its records.
     keeps_order: results leave in the order of their records, also across keys.
     keeps_groups: the results of one cause leave together, because a later `ctx.id` counts them.
@@ -104,7 +104,7 @@ class QueueRules:
     needs_exact_time: it or a later step depends on time. If not, a whole batch holds the time before it.
     """
 
-    may_go_on: Callable[[], bool] = lambda: False
+    may_go_past: Callable[[], bool] = lambda: False
     may_share_messages: Callable[[], bool] = lambda: False
     keeps_order: bool = True
     keeps_groups: bool = False
@@ -131,7 +131,7 @@ class CallQueue(ABC):
         self.caller = Caller(node, tools.task, run, has_rate, self._result_size)
         self.follows_aggregate = follows_aggregate(node)
         self.rules = QueueRules()
-        self.log = CallLog(node)
+        self.call_log = CallLog(node)
         self.records = OrderedDict[int, OpenRecord]()
         self.offsets: Mapping[str, int] = {}
         """For the next records; see `OpenRecord`."""
@@ -235,7 +235,7 @@ class CallQueue(ABC):
 
     @property
     def _must_wait(self) -> bool:
-        return self._has_unstorable or not self.rules.may_go_on()
+        return self._has_unstorable or not self.rules.may_go_past()
 
     # Records
 
@@ -295,7 +295,7 @@ class CallQueue(ABC):
 
     def _remove(self, record: OpenRecord) -> None:
         del self.records[record.number]
-        self.log.delete(record.number)
+        self.call_log.delete(record.number)
         self._size_bytes -= record.size_bytes
         if self.rules.keeps_groups:
             self._groups[record.group].remove(record)
@@ -432,7 +432,7 @@ class CallQueue(ABC):
     def _waits_by_choice(self) -> bool:
         now_s = self._pool.now_s()
         if self._commit_by_s == inf:
-            is_quick = self._is_quick() and next(iter(self.records)) not in self.log
+            is_quick = self._is_quick() and next(iter(self.records)) not in self.call_log
             self._commit_by_s = now_s + QUICK_WAIT_S if is_quick else now_s
         self._commit_by_s = max(self._commit_by_s, self.leave_by_s)
         return bool(self._running) and now_s < self._commit_by_s
@@ -458,7 +458,7 @@ class CallQueue(ABC):
                     record.id = ids.id_of(
                         record.row[ROW_MESSAGE], record.row[ROW_KEY], record.id_number
                     )
-                self.log.put_record(record, may_share_message=may_share)
+                self.call_log.put_record(record, may_share_message=may_share)
                 record.is_stored = True
         except Exception as error:  # A serde may raise anything.
             log.warning(_NOT_STORED, self.node.name, error, extra=RARELY)
@@ -480,7 +480,7 @@ class CallQueue(ABC):
                 self._load_results(number, rows[number])
                 continue
             try:
-                record = self.log.record_of(number, call, offsets)
+                record = self.call_log.record_of(number, call, offsets)
             except Exception as error:  # A serde may raise anything.
                 message = f"a record or result that waits in {self.node.name} does not fit its type"
                 raise stranded(f"{message}: {error}") from error
@@ -495,7 +495,7 @@ class CallQueue(ABC):
 
     def _load_results(self, offset: int, row: bytes) -> None:
         """Discard stored results. Only a step that starts its calls ahead has a use for them."""
-        self.log.delete(offset)
+        self.call_log.delete(offset)
 
     def _start_again(self) -> None:
         """Start the calls of all unfinished records, after a `load` or a `cancel`."""

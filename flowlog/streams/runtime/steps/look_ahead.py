@@ -157,7 +157,7 @@ class LookAhead:
                     return
         finally:
             for node, step_calls in calls.items():
-                self._stages[node].start(step_calls)
+                self._stages[node].submit(step_calls)
 
     def maybe_flush(self, buffered_count: int) -> None:
         """Start the batches that are not full, if they have waited long enough or cannot grow."""

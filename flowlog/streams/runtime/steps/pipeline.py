@@ -8,7 +8,7 @@ The stateless steps between a topic or stage and the next ones form an *operator
                                +------- flush -------+--> changelogs --> written --> stores
 
 `run` gives a batch to its topic's chain, which fills the buffers of the first stages. Each stage then
-gets a turn, in the order of the graph, and hands its results to the chain after it (`follow`).
+gets a turn, in the order of the graph, and hands its results to the chain after it (`forward`).
 In a `flush` each stage gets a last turn, and emits its changes. Those still pass through the later
 stages, so one commit has all effects of its input. `written` updates the stores once that is durable.
 
@@ -122,7 +122,7 @@ class Pipeline:
         )
         """The failures of views' rows, which become dead letters only if the rows stay."""
         writer.failures.is_erased = self.old_records.is_old_failure
-        writer.failures.hold = self.unreported.hold
+        writer.failures.postpone = self.unreported.postpone
         writer.failures.look_up = self._look_up
         self.views: ViewsTask | None = None
         """Only in the one task that runs the gathered views. It publishes their rows as whole answers."""
@@ -147,9 +147,9 @@ class Pipeline:
 
         # The steps
         self._stages = Stages(self, task_context, progress)
-        self._in_order: list[TaskStage] = list(self._stages.by_step.values())
+        self._all_stages: list[TaskStage] = list(self._stages.by_step.values())
         self.operator_stages = [
-            stage for stage in self._in_order if isinstance(stage, OperatorStage)
+            stage for stage in self._all_stages if isinstance(stage, OperatorStage)
         ]
         if self.views is not None:
             self.views.bind(self)
@@ -157,7 +157,9 @@ class Pipeline:
         self.chains = Chains(self, task_context, self._stages, time_arguments)
 
         # Their order
-        self._after_batch = [stage for stage in self._in_order if stage.node not in calls.held]
+        self._after_batch = [
+            stage for stage in self._all_stages if stage.node not in calls.collecting
+        ]
         """The stages that run after each batch. The others collect several, to overlap their calls."""
         self._one_by_one = {
             source.topic.name for source in sub_topology.sources if source.is_one_by_one
@@ -166,17 +168,17 @@ class Pipeline:
         followers = self.chains.after_stage
         for index, stage in enumerate(sub_topology.stages, 1):
             if stage.is_one_by_one:
-                later = self._in_order[index:]
+                later = self._all_stages[index:]
                 followers[stage.node] = partial(self._run_one_by_one, followers[stage.node], later)
         self._flush_at = 0
-        """The place in `_in_order` at which a flush that has waited for async calls goes on."""
+        """The place in `_all_stages` at which a flush that has waited for async calls goes on."""
 
         # What the worker's loop asks, to choose the size of batches and the moment of commits
-        self.takes_frames = any(stage.node.takes_frames for stage in self._in_order)
+        self.takes_frames = any(stage.node.takes_frames for stage in self._all_stages)
         self.wants_long_batches = any(
             stage.operator.wants_long_batches for stage in self.operator_stages
         )
-        self.is_expiring = False
+        self.has_cleanup = False
         """Whether a step has rows left to delete, convert or evict, for which it needs a commit."""
 
     def stage_of(self, node: OperatorNode) -> OperatorStage:
@@ -200,7 +202,7 @@ class Pipeline:
         return not self._holds.holds_steps
 
     def run(self, topic: str, messages: Sequence[Any]) -> None:
-        """Process messages of a topic. The steps in `calls.held` wait for `process_stages`."""
+        """Process messages of a topic. The steps in `calls.collecting` wait for `process_stages`."""
         if transactions := self.transactions.get(topic):
             transactions.run(messages, partial(self._run, topic))
         else:
@@ -212,7 +214,7 @@ class Pipeline:
         if self.old_records.aggregate:
             messages = self.old_records.without_old_events(messages)
         if topic in self._one_by_one:
-            self._run_one_by_one(run, self._in_order, messages)
+            self._run_one_by_one(run, self._all_stages, messages)
         else:
             run(messages)
             self._process(self._after_batch)
@@ -222,7 +224,7 @@ class Pipeline:
             run((row,))
             self._process(later)
 
-    def follow(self, node: Node, rows: Sequence[Any]) -> None:
+    def forward(self, node: Node, rows: Sequence[Any]) -> None:
         """Run the chain after a stage over its results."""
         self.chains.after_stage[node](rows)
 
@@ -233,13 +235,13 @@ class Pipeline:
 
     def process_stages(self) -> None:
         """Let each stage process its buffered rows, and see the stream time."""
-        self._process(self._in_order)
+        self._process(self._all_stages)
 
     def _process(self, stages: Sequence[TaskStage]) -> None:
         time = self.time
         step_times = time.step_times
         for stage in stages:
-            if not (self.calls.queues or step_times.is_on or step_times.unused):
+            if not (self.calls.queues or step_times.is_on or step_times.without_records):
                 stage.process(time.stream_time_ms)  # The common case: all steps have this time.
                 continue
             self._give_turn(stage)
@@ -250,7 +252,7 @@ class Pipeline:
         """Let a stage process its rows at the time that its input has reached; return that time."""
         step_times = self.time.step_times
         step_times.note_rows(stage)
-        time_ms = self.time.reached_ms(stage.node)
+        time_ms = self.time.input_time_ms(stage.node)
         if isinstance(stage, OperatorStage) and step_times.is_behind(stage.node):
             stage.limit_rows_to(time_ms)  # Those of other branches have the task's time.
         stage.process(time_ms)
@@ -300,7 +302,7 @@ class Pipeline:
         for stage in self.operator_stages:
             stage.operator.releases_updates = releases
 
-    def flush(self, inputs: InputsRead, commit_number: int) -> bool:
+    def flush(self, inputs_read: InputsRead, commit_number: int) -> bool:
         """Encode what changed: changelog rows and updates go to the outputs.
 
         Returns False if it has to wait for async calls; call it again then.
@@ -310,11 +312,11 @@ class Pipeline:
                 name, flushed = self.migrated.popitem()
                 migrating = next(stage for stage in self.operator_stages if stage.node.name == name)
                 migrating.to_log_form(flushed)
-                self._add_flushed(migrating, flushed, inputs, commit_number)
+                self._add_flushed(migrating, flushed, inputs_read, commit_number)
             return True
         first = self._flush_at
         self._flush_at = 0
-        for index, stage in enumerate(self._in_order[first:], first):
+        for index, stage in enumerate(self._all_stages[first:], first):
             if not self._prepare_flush(stage):
                 self._flush_at = index
                 return False
@@ -322,7 +324,7 @@ class Pipeline:
                 if stage.node.mirrors_topic and stage.dirty_count():
                     self.chains.missed_rows.check(stage.node)  # Warns if a join came too early.
                 flushed = stage.flush()
-                self._add_flushed(stage, flushed, inputs, commit_number)
+                self._add_flushed(stage, flushed, inputs_read, commit_number)
         return True
 
     def _prepare_flush(self, stage: TaskStage) -> bool:
@@ -335,46 +337,48 @@ class Pipeline:
         return stage.node not in self.lifecycle.waiting_steps
 
     def _add_flushed(
-        self, stage: OperatorStage, flushed: Flushed, inputs: InputsRead, number: int
+        self, stage: OperatorStage, flushed: Flushed, inputs_read: InputsRead, number: int
     ) -> None:
         self.store_writer.add(
             stage.node.name,
             flushed,
-            inputs,
+            inputs_read,
             number,
             has_open_calls=self.calls.has_records and self.may_run,
             time_ms=self.time.expiry_ms(stage),
         )
 
-    def written(self, inputs: InputsRead, commit_number: int) -> None:
+    def written(self, inputs_read: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""
         memory = self._task_context.memory
         memory.release(self)
         for stage in self.operator_stages:
             if stage.node.has_store:
-                self._write_store(stage, inputs, commit_number)
+                self._write_store(stage, inputs_read, commit_number)
             if self.may_run:
-                stage.written(self.time.reached_ms(stage.node), memory, self._shrink)
-        self.is_expiring = any(stage.needs_commit for stage in self.operator_stages)
+                stage.written(self.time.input_time_ms(stage.node), memory, self._ask_for_cleanup)
+        self.has_cleanup = any(stage.needs_commit for stage in self.operator_stages)
         self.old_records.deleting.clear()
         self._task_context.counters.commit(self.id, self.tally)
         self.ids.committed()
         if self.writer.traces is not None:
             self.writer.traces.committed()
 
-    def _write_store(self, stage: OperatorStage, inputs: InputsRead, commit_number: int) -> None:
+    def _write_store(
+        self, stage: OperatorStage, inputs_read: InputsRead, commit_number: int
+    ) -> None:
         time_ms = stage.now_ms if stage.node.time.has_windows else self.time.time_of(stage.node)
         end_ms = None
         if stage.end_ms is not None:  # The end of the input does not move the time of retention.
             end_ms = time_ms
             time_ms = self.time.expiry_ms(stage)
         self.store_writer.write(
-            stage.node.name, inputs, commit_number, stream_time_ms=time_ms, end_ms=end_ms
+            stage.node.name, inputs_read, commit_number, stream_time_ms=time_ms, end_ms=end_ms
         )
 
-    def _shrink(self) -> None:
+    def _ask_for_cleanup(self) -> None:
         """Ask for a commit, at which a stage gives cached rows back to the memory budget."""
-        self.is_expiring = True
+        self.has_cleanup = True
 
     def release_memory(self) -> None:
         """Give the stages' memory back to the budget, when the task has ended."""

@@ -161,7 +161,7 @@ class StateCalls(CallQueue):
         hold_ms = self._woken_ms + self._delay_ms if self._timers else self._time_ms
         row = key, (None,), max(0, now_ms), None, now_ms, None
         turn = self._append(row, self._next_number, hold_ms, self._pool.now_s())
-        turn.is_called = True
+        turn.has_returned = True
         self._start([turn])
         return turn
 
@@ -202,7 +202,7 @@ class StateCalls(CallQueue):
         turns = self._turns[key]
         while turns:
             timer = self._due_timer(key, turns)
-            if timer is not None or not turns[0].is_called:
+            if timer is not None or not turns[0].has_returned:
                 return self._new_call(turns[0], timer) if self._may_start else None
             turns[0].is_done = True
             self._note_answer(turns.popleft())
@@ -218,7 +218,7 @@ class StateCalls(CallQueue):
             return timer.firing_at(turn.wall_ms)
         if self._timers is None:
             return None
-        if not turn.is_called:
+        if not turn.has_returned:
             # Stream time lags after rekeying: the record must not replace a timer that is due.
             if (timer := self._timers.first_of(key, max(now_ms, timestamp_ms))) is None:
                 return None
@@ -275,7 +275,7 @@ class StateCalls(CallQueue):
         assert item.key is not None, "the stage drops records without a key"
         self._free_keys.append(item.key)
         if item.timer is None:
-            record.is_called = True
+            record.has_returned = True
         else:
             item.timer.end(item.key)
         headers = None if item.timer else record.row[ROW_HEADERS]

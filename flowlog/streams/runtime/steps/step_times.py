@@ -50,7 +50,7 @@ class StepTimes:
         for step in self._steps.values():
             self._add(sub_topology, step, has_one_partition=has_one_partition)
         timed = {node for nodes in self._timed.values() for node in nodes}
-        self.unused: set[Node] = {node for node in timed if _is_unused(node, stores, last)}
+        self.without_records: set[Node] = {node for node in timed if _is_unused(node, stores, last)}
         """The steps that have never had a record."""
         for name, saved in last.step_times.items():
             for heir in self._heirs(name, saved.stores):
@@ -81,7 +81,7 @@ class StepTimes:
         return [
             step
             for step, nodes in self._timed.items()
-            if nodes and all(node.name in stores or node in self.unused for node in nodes)
+            if nodes and all(node.name in stores or node in self.without_records for node in nodes)
             if any(node.name in stores for node in nodes) and not self.by_step[step].is_on
         ]
 
@@ -103,11 +103,11 @@ class StepTimes:
     def note_rows(self, stage: TaskStage) -> None:
         """Note whether a step has got its first record. Call it before the step takes its rows."""
         if any(stage.inputs):
-            self.unused.discard(stage.node)
+            self.without_records.discard(stage.node)
 
     def time_of(self, node: Node, stream_time_ms: int) -> int:
         """The stream time that a step sees, if the task has this one."""
-        if node in self.unused:
+        if node in self.without_records:
             return -1
         return _least(self._before.get(node, ()), stream_time_ms)
 
@@ -149,7 +149,7 @@ class StepTimes:
         """What a commit keeps."""
         return {
             "step_times": self.save(),
-            "unused": tuple(sorted(node.name for node in self.unused)),
+            "unused": tuple(sorted(node.name for node in self.without_records)),
         }
 
     def save(self) -> dict[str, CommittedStepTime]:

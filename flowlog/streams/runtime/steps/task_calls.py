@@ -60,7 +60,7 @@ class TaskCalls:
         """The queues of the steps that use the pool."""
         self.by_step: dict[Node, CallQueue] = {}
         self.look_aheads: dict[str, LookAhead] = {}
-        self.held: set[Node] = set()
+        self.collecting: set[Node] = set()
         """The steps that run after several turns of the inputs, not after each."""
         self.may_store: Callable[[], bool] = lambda: False
         """Whether a commit may store records and results now; `jobs.open_calls` decides."""
@@ -101,7 +101,7 @@ class TaskCalls:
                 continue
             if look_ahead := LookAhead(source, may_be_ahead, self._pool, heartbeat):
                 self.look_aheads[source.topic.name] = look_ahead
-        self.held = _held_steps(sub_topology, self.queues)
+        self.collecting = _collecting_steps(sub_topology, self.queues)
 
     def _rules_of(self, queue: CallQueue, *, goes_past: bool) -> QueueRules:
         node = queue.node
@@ -112,7 +112,7 @@ class TaskCalls:
             map(writes_causes, writers & {node, *later})
         )
         return QueueRules(
-            may_go_on=lambda: goes_past and not queue.is_ahead and self.may_store(),
+            may_go_past=lambda: goes_past and not queue.is_ahead and self.may_store(),
             may_share_messages=lambda: self.may_share_messages(),
             keeps_order=needs_input_order(node) or not (node.has_store or node.options.independent),
             keeps_groups=is_counted and may_share_messages(node),
@@ -289,13 +289,13 @@ def may_query(sub_topology: SubTopology) -> bool:
     return any(may_suspend(function.call) for node in nodes for function in node.functions)
 
 
-def _held_steps(sub_topology: SubTopology, queues: Sequence[CallQueue]) -> set[Node]:
-    """The steps for `TaskCalls.held`.
+def _collecting_steps(sub_topology: SubTopology, queues: Sequence[CallQueue]) -> set[Node]:
+    """The steps for `TaskCalls.collecting`.
 
     Inputs may alternate with every record, so a turn alone would run one call at a time.
     """
     sources = sub_topology.sources
     if not queues or len(sources) == 1 or any(source.is_one_by_one for source in sources):
         return set()
-    held = sub_topology.independent_from(queues[0].node)
-    return held if held.issuperset(queue.node for queue in queues) else set()
+    later = sub_topology.independent_from(queues[0].node)
+    return later if later.issuperset(queue.node for queue in queues) else set()

@@ -2,7 +2,7 @@
 
 A step's time is the task's, except in these cases:
 
-    earlier records wait for async calls            it stays at the oldest of them    `Holds.time_of`
+    earlier records wait for async calls            it stays at the oldest of them    `Holds.limit_time`
     an earlier step gives records earlier times     it follows that step's results    `StepTimes`
     a job, such as a backfill, brings old records   it stays where the job is         `Holds.held_times`
     its input has ended                             it moves past its last window     `Holds.end_times`
@@ -40,7 +40,7 @@ class Holds(Protocol):
     @property
     def has_waiting_records(self) -> bool: ...
 
-    def time_of(self, step: Node, stream_time_ms: int) -> int: ...
+    def limit_time(self, step: Node, stream_time_ms: int) -> int: ...
 
 
 class TaskTime:
@@ -87,12 +87,12 @@ class TaskTime:
 
     def time_of(self, step: Node) -> int:
         """The stream time that a step sees."""
-        time_ms = max(self.reached_ms(step), self._holds.end_times.get(step, -1))
+        time_ms = max(self.input_time_ms(step), self._holds.end_times.get(step, -1))
         return min(time_ms, self._holds.held_times.get(step, time_ms))
 
-    def reached_ms(self, step: Node) -> int:
+    def input_time_ms(self, step: Node) -> int:
         """The time that a step's input has reached. Its stage applies the times of jobs itself."""
-        return self.step_times.time_of(step, self._holds.time_of(step, self.stream_time_ms))
+        return self.step_times.time_of(step, self._holds.limit_time(step, self.stream_time_ms))
 
     def expiry_ms(self, stage: OperatorStage) -> int:
         """The time by which a stage's stored rows expire."""
@@ -123,7 +123,7 @@ class TaskTime:
     def follow_step_times(self, wait_ms: int, *, is_silent: bool) -> bool:
         """Move the times behind steps as far as the input allows; return whether one has moved."""
         has_moved = False
-        held_ms = partial(self._holds.time_of, stream_time_ms=self.stream_time_ms)
+        held_ms = partial(self._holds.limit_time, stream_time_ms=self.stream_time_ms)
         for time, input_ms in self.step_times.with_inputs(held_ms):
             before_ms = time.time_ms
             time.follow(input_ms, wait_ms)

@@ -72,17 +72,17 @@ class TaskHold:
         """How many of a topic's next messages the task may take, at most `limit`."""
         return limit
 
-    def time_of(self, step: Node, stream_time_ms: int) -> int:
+    def limit_time(self, step: Node, stream_time_ms: int) -> int:
         """The time that a step's input has reached, if the task has this one."""
         return stream_time_ms
 
     @property
     def has_waiting_records(self) -> bool:
-        """Whether it keeps records that the task has taken, so that `time_of` may hold a step back."""
+        """Whether it keeps records that the task has taken, so that `limit_time` may hold a step back."""
         return False
 
     @property
-    def holds_commit(self) -> bool:
+    def blocks_flush(self) -> bool:
         """Whether the task waits for work that has not ended, so that a commit could not include it."""
         return False
 
@@ -120,7 +120,7 @@ class TaskHold:
         """A commit is durable."""
 
 
-JoinJobs = Callable[["Task", TaskPosition], Sequence[TaskHold]]
+MakeJobHolds = Callable[["Task", TaskPosition], Sequence[TaskHold]]
 """Makes the jobs' holds of a new task from its last commit."""
 
 
@@ -158,9 +158,9 @@ class TaskHolds:
             limit = hold.allowed_count(topic, limit)
         return limit
 
-    def time_of(self, step: Node, stream_time_ms: int) -> int:
+    def limit_time(self, step: Node, stream_time_ms: int) -> int:
         for hold in self.polled:
-            stream_time_ms = hold.time_of(step, stream_time_ms)
+            stream_time_ms = hold.limit_time(step, stream_time_ms)
         return stream_time_ms
 
     @property
@@ -168,8 +168,8 @@ class TaskHolds:
         return any(hold.has_waiting_records for hold in self.polled)
 
     @property
-    def holds_commit(self) -> bool:
-        return any(hold.holds_commit for hold in self.polled)
+    def blocks_flush(self) -> bool:
+        return any(hold.blocks_flush for hold in self.polled)
 
     @property
     def awaits_commit(self) -> bool:

@@ -28,7 +28,7 @@ class AsyncStepsHold(TaskHold):
     def allowed_count(self, topic: str, limit: int) -> int:
         return self.task.calls.allowed_count(topic, limit)
 
-    def time_of(self, step: Node, stream_time_ms: int) -> int:
+    def limit_time(self, step: Node, stream_time_ms: int) -> int:
         return self.task.calls.time_of(step, stream_time_ms)
 
     @property
@@ -36,7 +36,7 @@ class AsyncStepsHold(TaskHold):
         return self.task.calls.has_records
 
     @property
-    def holds_commit(self) -> bool:
+    def blocks_flush(self) -> bool:
         return not self.task.calls.may_go_on
 
     @property

@@ -51,7 +51,7 @@ from flowlog.streams.topology.upkeep.row_paths import compile_rows
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .first_rows import FirstRows
-from .holds import JoinJobs, TaskHolds
+from .holds import MakeJobHolds, TaskHolds
 from .input_buffers import open_inputs
 from .key_times import KeyTimesHold
 from .step_holds import step_holds
@@ -59,7 +59,7 @@ from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
 ALL: Final = 2**31
-BUILDING_WAITS: Final = 10
+BUILDING_WAIT_FACTOR: Final = 10
 """How much longer the periods of a `StepTime` are in a version that is being built."""
 
 
@@ -77,7 +77,7 @@ class Task:
         offsets: Mapping[str, int],
         topics: Collection[str],
         placement_check: PlacementCheck,
-        join_jobs: JoinJobs,
+        make_job_holds: MakeJobHolds,
         tasks: Iterable[Task] = (),
     ) -> None:
         """Build the task on its stores.
@@ -117,7 +117,9 @@ class Task:
         has_key_times = any(stage.node.time.is_per_key for stage in sub_topology.stages)
         self.key_times = KeyTimesHold(self, timing.arrival_s) if has_key_times else None
         """The hold of its tables with `time_per_key=True`, whose keys' times the worker moves."""
-        self.holds = TaskHolds(self, [*join_jobs(self, position), *step_holds(self, task_context)])
+        self.holds = TaskHolds(
+            self, [*make_job_holds(self, position), *step_holds(self, task_context)]
+        )
 
         # Its input, its output and its time
         writer = StepWriter(task_context, sub_topology, partition)
@@ -245,13 +247,13 @@ class Task:
         """
         if not self.holds.takes_input:
             return 0
-        self.pipeline.writer.failures.end_replay()
+        self.pipeline.writer.failures.end_dead_letter_replay()
         if fired := self.wall_timers.fire(limit):
             self.progress.needs_commit = True
             return fired
         count = self._take_turn(limit)
         # Its async steps collect several turns, to overlap the calls.
-        if self.calls.held and count:
+        if self.calls.collecting and count:
             while count < limit and (more := self._take_turn(limit - count)):
                 count += more
             self.pipeline.process_stages()
@@ -313,7 +315,7 @@ class Task:
         """
         wait_ms = round(self._task_context.timing.wait_s * 1000)
         if not is_live:
-            wait_ms = (wait_ms + 1) * BUILDING_WAITS
+            wait_ms = (wait_ms + 1) * BUILDING_WAIT_FACTOR
         is_silent = is_live and self.progress.watermarks.is_idle
         self.progress.needs_commit |= self.time.follow_step_times(wait_ms, is_silent=is_silent)
 
@@ -325,7 +327,7 @@ class Task:
         return self.progress.needs_commit or self._owes_first_rows
 
     @property
-    def can_commit(self) -> bool:
+    def wants_commit(self) -> bool:
         """Whether there is anything to commit, and neither async calls nor a hold put that off."""
         return self.is_dirty and not (self.state.is_waiting or self.holds.defers_commit)
 
@@ -341,7 +343,7 @@ class Task:
     def awaits_commit(self) -> bool:
         """Whether it has work that goes on after a commit, and no sooner."""
         holds = self.holds
-        if self.state.owes_commit and not holds.holds_commit:
+        if self.state.owes_commit and not holds.blocks_flush:
             return True
         return holds.awaits_commit and not holds.holds_input
 

@@ -30,7 +30,7 @@ from flowlog.streams.topology.topology import TaskId
 from flowlog.streams.topology.upkeep.indexers import indexers_of
 
 from .copartitioning import PlacementCheck
-from .holds import JoinJobs
+from .holds import MakeJobHolds
 from .state_check import Start, StateCheck
 from .task import Task
 
@@ -74,14 +74,14 @@ class TaskSet:
         open_store: OpenStore,
         restorer: Restorer,
         check: StateCheck,
-        join_jobs: JoinJobs,
+        make_job_holds: MakeJobHolds,
         *,
         reads_from_start: bool = True,
     ) -> None:
         """`reads_from_start`: whether topics without a committed offset are read from the first."""
         self._task_context = task_context
         self._check = check
-        self._join_jobs = join_jobs
+        self._make_job_holds = make_job_holds
         self._reads_from_start = reads_from_start
         self.restored_count = 0
         """The number of changelog records restored for this worker's tasks."""
@@ -386,7 +386,7 @@ class TaskSet:
             offsets=start.offsets,
             topics=start.topics,
             placement_check=self._placement_check,
-            join_jobs=self._join_jobs,
+            make_job_holds=self._make_job_holds,
             tasks=self.running.values(),
         )
         task.announce()

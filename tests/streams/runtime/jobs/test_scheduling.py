@@ -231,7 +231,7 @@ def test_due_results_are_emitted_until_the_time_is_over_or_the_task_waits(is_ove
 
 def test_expired_rows_ask_only_for_commits():
     job, holds = DueResultsJob(tools()), [Mock(stages=[]), Mock(stages=[])]
-    holds[0].task.pipeline.is_expiring = False
+    holds[0].task.pipeline.has_cleanup = False
     assert job.poll(holds) == holds[1:]
     assert (job.need(holds[1]), job.step(holds[1], never)) == (Need.NOTHING, False)
     assert holds[1].task.progress.needs_commit is True
