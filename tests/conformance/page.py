@@ -40,7 +40,7 @@ The tests of the first row, and those marked "as on Apache Kafka", run on both b
 
 ## Older clients
 
-The broker accepts these clients as Apache Kafka 3.9 does. Kafka 4 has dropped the API versions in the table, and so has a controller of flowlog 0.5.0: while one leads the cluster, they cannot create or delete topics and ACLs.
+The broker accepts these clients as Apache Kafka 3.9 does. Kafka 4 has dropped the API versions in the table.
 
 | client | what it sends | tested with |
 |---|---|---|
@@ -51,7 +51,7 @@ The broker accepts these clients as Apache Kafka 3.9 does. Kafka 4 has dropped t
 | ruby-kafka | version 0 of CreateTopics, DeleteTopics and DescribeConfigs | not tested |
 
 The broker takes a batch's largest timestamp from its records, because searches by time and retention use it.
-Without the [native codec](install.md), it believes a plausible one in a batch of over 16 records, or of over 16 KB when compressed. Batches that 0.5.0 or an earlier release has stored keep theirs too.
+Without the [native codec](install.md), it believes a plausible one in a batch of over 16 records, or of over 16 KB when compressed.
 If it is too low, a search by time can miss records of that batch, and retention can delete them early by as much.
 
 ## What is refused
