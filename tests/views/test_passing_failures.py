@@ -62,9 +62,11 @@ def stores_of(app):
 @pytest.fixture
 def held(monkeypatch):
     """The errors that have waited."""
-    errors, hold = [], Unreported.hold
+    errors, postpone = [], Unreported.postpone
     monkeypatch.setattr(
-        Unreported, "hold", lambda self, *given: hold(self, *given) and not errors.append(given[0])
+        Unreported,
+        "postpone",
+        lambda self, *given: postpone(self, *given) and not errors.append(given[0]),
     )
     return errors
 

@@ -111,7 +111,7 @@ class Committer:
             if may_defer and task.holds.defers_commit:
                 continue
             if task.is_dirty or task.id in released:
-                if not task.state.is_waiting or self._may_end_flush(task, released):
+                if task.may_flush(is_released=task.id in released):
                     tasks.append(task)
                 else:
                     task.lifecycle.miss_commit()
@@ -132,9 +132,6 @@ class Committer:
         if self._context.clock.monotonic_s() >= self._steps.let_leave(leaving):
             return True
         return not any(task.calls.is_running or task.calls.has_news for task in leaving)
-
-    def _may_end_flush(self, task: Task, released: Collection[TaskId]) -> bool:
-        return task.state.is_flushing and (task.id in released or not task.holds.blocks_flush)
 
     def _commit(self, tasks: Sequence[Task], released: Collection[TaskId], end_s: float) -> bool:
         context = self._context

@@ -90,7 +90,7 @@ class Failures:
         """If this message fails in this step it becomes a letter again, whatever the step's policy."""
         self._replay = step, message, Dlq(topic)
 
-    def end_dead_letter_replay(self) -> None:
+    def end_replay(self) -> None:
         """The task takes input again."""
         self._replay = None
 

@@ -1,5 +1,7 @@
 """Runs a stateless step whose user function is called concurrently, in the worker's `CallPool`.
 
+It is Flink's async I/O operator. `state_calls.py` has its counterpart for steps with state.
+
 A *stage* is a step of a task that buffers rows and emits results. A row takes one of three ways:
 
     the function never suspends     the task thread calls it      --> the result is emitted at once
@@ -8,7 +10,8 @@ A *stage* is a step of a task that buffers rows and emits results. A row takes o
                                     the pool runs its call            later turn of the stage
 
 The base class, `CallQueue`, keeps that queue, emits the results in order, and stores the waiting records
-with each commit. If it cannot store them, the whole task waits until the queue is empty.
+with each commit. The whole task waits until the queue is empty if a record cannot be stored, or if the
+results meet something that would be further along by then: a table, another branch or a loop.
 
 `LookAhead` starts calls for messages that the task has buffered, but not taken. A commit stores their
 results too (`keep_results`), so that a restart need not call again (`recall`).
@@ -25,7 +28,7 @@ from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.functions.signatures import Form
-from flowlog.streams.operators.rows import ROW_KEY, Record
+from flowlog.streams.operators.rows import ROW_KEY, Record, is_table_update
 from flowlog.streams.runtime.calls.attempts import Attempts, Item, copies_of
 from flowlog.streams.runtime.calls.batching import Batcher
 from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, as_result
@@ -50,7 +53,7 @@ _NEED_A_LOOP: Final = {
     "ensure_future",
     "get_event_loop",
     "get_running_loop",
-    "RetryLaterError",
+    "RetryLaterError",  # It pauses the step's calls in the pool.
 }
 
 
@@ -71,6 +74,7 @@ class AsyncStage(CallQueue):
 
     It submits a call to the worker's pool for each row as it comes. A row's value is the tuple of the
     function's arguments. An `Item` wraps those if the call needs more, such as retries or a `ctx`.
+    The pool knows the step as its `caller`, which also collects the calls that have ended.
     """
 
     def __init__(
@@ -131,8 +135,7 @@ class AsyncStage(CallQueue):
         """Start a batch of calls that has waited long enough, or cannot grow."""
         super().poll()
         if self.batcher is not None and self.records:
-            is_leaving = self._pool.now_s() < self.leave_by_s
-            self.batcher.maybe_flush(may_grow=not (self.is_full or is_leaving))
+            self.batcher.maybe_flush(may_grow=not (self.is_full or self._is_leaving))
 
     def _take_rows(self, stream_time_ms: int) -> None:
         """Send each buffered row on one of the three ways."""
@@ -159,7 +162,7 @@ class AsyncStage(CallQueue):
         key, values, timestamp_ms, message, time_ms, headers = row
         call = self._update_calls.get(key)
         if (
-            message is not None
+            not is_table_update(row)
             or call is None
             or call not in self._running
             or not self._running[call].is_stored
@@ -167,13 +170,13 @@ class AsyncStage(CallQueue):
             return False
         record = self._running[call]
         id_number = self._tools.ids.next_number(None)
-        kept = key, copies_of(values), timestamp_ms, message, time_ms, headers
+        new_row = key, copies_of(values), timestamp_ms, message, time_ms, headers
         arguments = self.new_call(key, values, timestamp_ms, message, id_number).arguments
         if not self._pool.replace_arguments(call, arguments):
             return False
-        record.row = kept
+        record.row = new_row
         record.id_number = id_number
-        record.id = ""
+        record.id = ""  # It is another record now, and gets a new `ctx.id`.
         record.is_stored = False
         self._size_bytes -= record.size_bytes
         record.size_bytes = size_of(values)
@@ -227,7 +230,7 @@ class AsyncStage(CallQueue):
                 if record.id and not self._is_bare:
                     call.arguments[0].id = record.id
                 self._running[call] = record
-                if self._gets_latest_rows and message is None and key is not None:
+                if self._gets_latest_rows and is_table_update(record.row) and key is not None:
                     self._update_calls[key] = call
                 calls.append(call)
         self.submit(calls)

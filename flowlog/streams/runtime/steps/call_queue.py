@@ -96,7 +96,8 @@ class CallTools:
 class QueueRules:
     """The rules for an async step's queue that follow from the step's place in the app.
 
-    may_go_past: whether the task may go on, and commit, while the queue has records.
+    may_go_past: whether the task may go on, and commit, while the queue has records. It may not if
+        the results meet a table, another branch or a loop, or while a job forbids storing records.
     may_share_messages: whether a commit may store a message once for all its records.
     keeps_order: results leave in the order of their records, also across keys.
     keeps_groups: the results of one cause leave together, because a later `ctx.id` counts them.
@@ -184,6 +185,11 @@ class CallQueue(ABC):
 
     def _set_waiting(self, is_waiting: bool) -> None:
         self._tools.lifecycle.set_waiting(self.node, is_waiting)
+
+    @property
+    def _is_leaving(self) -> bool:
+        """Whether its task is about to leave, and still waits for calls."""
+        return self._pool.now_s() < self.leave_by_s
 
     # What the task asks
 

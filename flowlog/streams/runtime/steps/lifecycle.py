@@ -45,7 +45,10 @@ class TaskState(Enum):
     WAITING_COMMIT_DUE = auto()
     """Likewise, and a commit has left the task out."""
     COMMIT_DUE = auto()
-    """That batch has ended. The task takes no new input before a commit, or it might never get one."""
+    """That batch has ended. The task takes no new input before a commit, or it might never get one.
+
+    If it is leaving, it still takes the messages whose calls have started.
+    """
     FLUSHING = auto()
     """The steps emit their changes for a commit."""
     WAITING_IN_FLUSH = auto()

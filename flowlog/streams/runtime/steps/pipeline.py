@@ -16,7 +16,8 @@ Two things interrupt this order. An async step may have to wait for its calls: t
 no turn until `process_stages` or `flush` is called again, and the task is in a waiting state.
 And a job, such as a migration, may stop all steps until their stores are ready (`may_run`).
 
-A stage takes its turn at the stream time that `TaskTime` has for it, which may be behind the task's.
+A stage takes its turn at the time that its input has reached (`input_time_ms`). That is the task's
+stream time, unless earlier records are still to come; `task_time.py` lists the cases.
 """
 
 from __future__ import annotations
@@ -99,6 +100,7 @@ class Pipeline:
         self.sub_topology = sub_topology
         self.stores = stores
         self.list_paths = task_context.list_paths
+        """By store, where earlier types of its state had lists. Decoding needs that."""
         self.writer = writer
         self.outputs = writer.outputs
         self.tally = writer.tally
@@ -126,7 +128,7 @@ class Pipeline:
         writer.failures.look_up = self._look_up
         self.views: ViewsTask | None = None
         """Only in the one task that runs the gathered views. It publishes their rows as whole answers."""
-        if sub_topology.exchanges:
+        if sub_topology.exchanges:  # Each brings the rows of one input to those views.
             self.views = ViewsTask(sub_topology, task_context.wall_clock, holds.filling_stores)
         self.store_writer = StoreWriter(
             task_context,
@@ -211,7 +213,7 @@ class Pipeline:
     def _run(self, topic: str, messages: Sequence[Any]) -> None:
         run = self.chains.after_topic[topic]
         self.tally.topics[topic] += len(messages)
-        if self.old_records.aggregate:
+        if self.old_records.aggregate:  # It reads the outbox of that aggregate.
             messages = self.old_records.without_old_events(messages)
         if topic in self._one_by_one:
             self._run_one_by_one(run, self._all_stages, messages)
@@ -241,8 +243,9 @@ class Pipeline:
         time = self.time
         step_times = time.step_times
         for stage in stages:
+            # Unless a step calls, sets times or has had no record yet, all have the task's time.
             if not (self.calls.queues or step_times.is_on or step_times.without_records):
-                stage.process(time.stream_time_ms)  # The common case: all steps have this time.
+                stage.process(time.stream_time_ms)
                 continue
             self._give_turn(stage)
             if stage.node in self.lifecycle.waiting_steps:
@@ -289,7 +292,7 @@ class Pipeline:
         return key_count + self.outputs.commit_batch_row_count()
 
     def pin_changes(self) -> bool:
-        """Count the changes since the last commit in the memory budget, until the next; False if too many."""
+        """To defer a commit, count the changes since the last one in the memory budget; False if too many."""
         size_bytes = sum(stage.dirty_bytes() for stage in self.operator_stages)
         return self._task_context.memory.pin_changes(self, size_bytes)
 
@@ -305,7 +308,8 @@ class Pipeline:
     def flush(self, inputs_read: InputsRead, commit_number: int) -> bool:
         """Encode what changed: changelog rows and updates go to the outputs.
 
-        Returns False if it has to wait for async calls; call it again then.
+        `inputs_read` has the offsets that the stores then reflect. Returns False if it has to wait for
+        async calls; call it again then.
         """
         if not self.may_run:  # The commit has only the rows that a migration has converted.
             while self.migrated:
@@ -367,6 +371,8 @@ class Pipeline:
     def _write_store(
         self, stage: OperatorStage, inputs_read: InputsRead, commit_number: int
     ) -> None:
+        """Write a store, with the time by which queries tell its closed and expired rows."""
+        # Behind steps that hold rows back, windows go by an earlier time, which only their stage knows.
         time_ms = stage.now_ms if stage.node.time.has_windows else self.time.time_of(stage.node)
         end_ms = None
         if stage.end_ms is not None:  # The end of the input does not move the time of retention.

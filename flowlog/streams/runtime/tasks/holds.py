@@ -37,7 +37,7 @@ class TaskHold:
     holds_handover = False
     """Whether the next version of the app has to wait before it takes over the task."""
     defers_commit = False
-    """Whether the loop's commits leave the task out, so that it sends nothing. Other commits include it."""
+    """Whether scheduled commits leave the task out, so that it sends nothing. Other commits include it."""
     has_input_ended = False
     """Whether no more input will come, so that `emit=fl.every(...)` holds nothing back."""
     incomplete: frozenset[str] = frozenset()
@@ -83,7 +83,7 @@ class TaskHold:
 
     @property
     def blocks_flush(self) -> bool:
-        """Whether the task waits for work that has not ended, so that a commit could not include it."""
+        """Whether a flush that waits would only have to wait again, because its work has not ended."""
         return False
 
     @property

@@ -1,15 +1,15 @@
 """A task: one partition of one sub-topology. It owns its stores, its buffers and its progress.
 
-It knows nothing of Kafka: messages go in and rows for topics come out.
+It is Kafka Streams' `StreamTask`, but knows nothing of Kafka: messages go in and rows for topics come out.
 
     add --> inputs --> process --> pipeline --> outputs
             buffers                the steps    rows for topics and changelogs
 
 `progress` keeps its event time, and writes watermarks to its repartition topics.
 
-The worker drives a commit in three steps: `flush` produces output and changelog rows, the worker commits
-them with the offsets and the task's `position`, and `written` updates the stores. Until then the stores
-reflect the previous commit, so a task recreated from them can redo the work.
+The worker drives a commit in three steps. `flush` produces output and changelog rows. The worker commits
+them with the offsets, whose metadata is the task's `position`. Then `written` updates the stores. Until
+then the stores reflect the previous commit, so a task recreated from them can redo the work.
 
 Two things decide what a task may do next:
 
@@ -17,6 +17,10 @@ Two things decide what a task may do next:
   `steps/lifecycle.py` draws the transitions.
 - Its `holds` say what jobs, async steps and gathered views hold back: its input, its time, its commits
   or its queries. `holds.py` has that interface.
+
+It takes input if it is running, and its holds allow it; see `process`. A commit includes it if it
+`is_dirty` and `may_flush`. Only the commits on the loop's schedule also leave out a task that defers them.
+The loop chooses when to commit, and which task runs next.
 """
 
 from __future__ import annotations
@@ -60,7 +64,7 @@ from .wall_timers import WallTimers
 
 ALL: Final = 2**31
 BUILDING_WAIT_FACTOR: Final = 10
-"""How much longer the periods of a `StepTime` are in a version that is being built."""
+"""A version that is being built waits so many times longer before it moves a step's own time."""
 
 
 class Task:
@@ -113,7 +117,7 @@ class Task:
         # What it may do
         self.lifecycle = Lifecycle()
         self.calls = TaskCalls(topology, sub_topology, task_context.pool, position.calls_of(topics))
-        """Its async steps, whose calls the worker starts and polls."""
+        """Its async steps, whose calls the worker starts and polls. `calls.queues` has one for each."""
         has_key_times = any(stage.node.time.is_per_key for stage in sub_topology.stages)
         self.key_times = KeyTimesHold(self, timing.arrival_s) if has_key_times else None
         """The hold of its tables with `time_per_key=True`, whose keys' times the worker moves."""
@@ -235,19 +239,21 @@ class Task:
     @property
     def is_resting(self) -> bool:
         """Whether `process` would find nothing to do, and nothing to note."""
-        return not (self.wall_timers.may_be_due or self.calls.queues or any(self.inputs.topics))
+        has_messages = any(self.inputs.topics)
+        return not (has_messages or self.wall_timers.may_be_due or self.calls.queues)
 
     def process(self, limit: int = ALL) -> int:
         """Process the next messages or wall-clock timers, at most `limit`; return how many.
 
-        The batch may have to wait for async calls, and leaves the task `WAITING` then.
+        The worker calls it only if the task is `RUNNING`, or is leaving and has yet to take the messages
+        whose calls it has started. A batch that has to wait for async calls leaves it in a waiting state.
 
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
         if not self.holds.takes_input:
             return 0
-        self.pipeline.writer.failures.end_dead_letter_replay()
+        self.pipeline.writer.failures.end_replay()  # From here on, what fails is new input.
         if fired := self.wall_timers.fire(limit):
             self.progress.needs_commit = True
             return fired
@@ -286,7 +292,8 @@ class Task:
             TRAIL.run_batch(partial(self.pipeline.run, topic), messages)
         else:
             self.pipeline.run(topic, messages)
-        if self.progress.end_batch(topic):
+        has_moved_time = self.progress.end_batch(topic)
+        if has_moved_time:
             self.pipeline.follow_time()
         if self.time.stream_time_ms - before_ms > self.time_checks.ahead_ms:
             self.time_checks.note_jump(topic, messages)
@@ -328,8 +335,17 @@ class Task:
 
     @property
     def wants_commit(self) -> bool:
-        """Whether there is anything to commit, and neither async calls nor a hold put that off."""
+        """Whether its work is a reason for the loop to schedule a commit."""
         return self.is_dirty and not (self.state.is_waiting or self.holds.defers_commit)
+
+    def may_flush(self, *, is_released: bool) -> bool:
+        """Whether a commit may include it. `is_released`: the worker gives it up with that commit.
+
+        A batch that waits for calls has to end first. A flush that waits goes on once no hold blocks it.
+        """
+        if not self.state.is_waiting:
+            return True
+        return self.state.is_flushing and (is_released or not self.holds.blocks_flush)
 
     @property
     def needs_partition_counts(self) -> bool:
@@ -368,7 +384,8 @@ class Task:
         """Encode what changed: changelog rows, updates and watermarks go to the outputs.
 
         Returns False if it has to wait for async calls; call it again when they have ended.
-        Commit the task at once if it returns True.
+        Commit the task at once if it returns True. `joint_watermarks` collects the watermarks of
+        all tasks in the commit, to send one message for them.
         """
         has_waited = self.state.is_flushing
         if not has_waited:
@@ -402,13 +419,13 @@ class Task:
         return {topic: (ids.get(topic, ""), offset) for topic, offset in self.next_offsets.items()}
 
     def position(self, *, owner: str = "", producer: str = "", member: str = "") -> TaskPosition:
-        """The position to store in the commit metadata."""
-        written = {*self.outputs.topics, *self.committed_position.own_inputs}
+        """The metadata of its next commit. `TaskPosition` explains the fields."""
+        output_topics = {*self.outputs.topics, *self.committed_position.own_inputs}
         senders = {*self.pipeline.ids.command_senders(), *self.committed_position.command_senders}
         position = TaskPosition(
             stream_time_ms=self.stream_time_ms,
             done={name: merged.pack_done() for name, merged in self._merged.items()},
-            own_inputs=tuple(sorted(self._stream_topics & written)),
+            own_inputs=tuple(sorted(self._stream_topics & output_topics)),
             command_senders=tuple(sorted(senders)),
             routed={
                 name: dict(merged.input_offsets)

@@ -65,7 +65,7 @@ class Workshop:
             Mock(is_pending=is_pending, holds_input=False, works=works, **own)
             for is_pending in (False, True)
         ]
-        task.holds.holds_commit = not may_go_on
+        task.holds.blocks_flush = not may_go_on
         self.tasks.append(task)
         self.free += [task] * is_free
         return task
