@@ -28,8 +28,9 @@ PAGES = [
 ]
 # The reference is generated: its blocks are signatures and usage lines, which cannot run.
 WRITTEN = [page for page in PAGES if not str(page.id).startswith("docs/reference/")]
-# The tutorial has several files; `docs/test_tutorial.py` runs them.
-SINGLE_MODULES = [page for page in WRITTEN if page.id != "docs/guide/first-app.md"]
+# These have several files; `docs/test_tutorial.py` and `docs/test_project.py` run them.
+SEVERAL_FILES = "docs/guide/first-app.md", "docs/guide/project.md"
+SINGLE_MODULES = [page for page in WRITTEN if page.id not in SEVERAL_FILES]
 
 
 @pytest.mark.parametrize("page", SINGLE_MODULES)

@@ -1,4 +1,4 @@
-"""`examples/shop_project` is installed, deployed and changed, as docs/guide/project.md says."""
+"""`examples/shop_project` is installed, deployed and changed, as docs/guide/web-project.md says."""
 
 import threading
 from collections import Counter, defaultdict
