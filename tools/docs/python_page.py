@@ -24,6 +24,24 @@ from .markdown import code, fenced, link, table
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 LINE_MAX: Final = 80
+MOST_USED: Final = (
+    ("fl.App", "class fl.App", "An app. Its options set the error policy and the partitions."),
+    ("app.topic", "App.topic", "Declares a topic, with the type and the time of its records."),
+    ("app.source", "App.source", "Fills a topic from files, a database or another system."),
+    ("app.stream", "App.stream", "Calls a function for each record, to transform or drop it."),
+    ("app.table", "App.table", "Keeps a value for each key: the latest, or the result of a fold."),
+    ("app.join", "App.join", "Combines the records of streams and tables that have the same key."),
+    ("app.view", "App.view", "Keeps the result of an SQL query up to date."),
+    ("stream.by", "Stream.by", "Gives the records another key."),
+    ("stream.to", "Stream.to", "Writes the records of a stream or a table to a topic or a sink."),
+    ("fl.tumbling", "fl.tumbling", "Windows of one size, such as each minute or each hour."),
+    ("fl.agg", "fl.agg", "Counts, sums and other aggregates, without a function of your own."),
+    ("fl.dlq", "fl.dlq", "Keeps records that fail as dead letters, so that the app goes on."),
+    ("fl.io.sql", "fl.io.sql", "A sink that writes to PostgreSQL, MySQL or SQLite, exactly once."),
+    ("app.connect", "App.connect", "Lets another program send records and query tables."),
+    ("app.test", "App.test", "Runs the app in memory, for a test."),
+)
+"""The names that the page opens with: each as users write it, its heading, and what it is for."""
 SECTIONS: Final = {
     "Apps": ("app", "on_error", "worker_processes"),
     "Streams and tables": ("stream", "table"),
@@ -108,6 +126,12 @@ def blocks() -> Iterator[str]:
     headings = {name: "class " * inspect.isclass(one) + name for name, one in objects.items()}
 
     yield "# Python API"
+    yield f"Most apps need only these names. {link('All names', 'All names')} follow below."
+    yield table(
+        ("name", "what it is for"),
+        [(link(code(name), heading), purpose) for name, heading, purpose in MOST_USED],
+    )
+    yield "## All names"
     yield (
         "`import flowlog as fl` gives the names that begin with `fl.`, and `flowlog.__all__` lists them."
         " The other classes on this page are returned by flowlog."
