@@ -23,7 +23,7 @@ EXIT_CODES: Final = {
     ExitCode.AUTH: "`AUTH_FAILED`.",
     ExitCode.TIMED_OUT: "`TIMED_OUT`.",
     ExitCode.UNHEALTHY: "`flowlog cluster health` found a problem.",
-    ExitCode.INCOMPLETE: "`flowlog run` has ended, but records were late or have failed, or a file could not be read.",
+    ExitCode.INCOMPLETE: "`flowlog run` has ended, but records were late, failed or lost, or a file could not be read.",
     ExitCode.INTERRUPTED: "Interrupted by Ctrl-C.",
     ExitCode.BROKEN_PIPE: "The reader of the output has gone, as `head` does.",
 }

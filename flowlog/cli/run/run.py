@@ -78,7 +78,7 @@ def command(
 
     It starts a broker of its own, closes all windows at the end, and replaces the results of an
     earlier run. With --data, or with a cluster from -b, the environment or flowlog.toml, it processes
-    what is new and leaves windows open. It exits with 7 if records were late or have failed.
+    what is new and leaves windows open. It exits with 7 if records were late, failed or lost.
 
     With --data, an edit, a corrected file or a late file recomputes the results that it reaches.
     For an app without sinks, it also shows the first rows of each final table and stream.
