@@ -189,7 +189,7 @@ class LivePacing(Pacing):
             return True
         if self._answers and not load.has_more_work and load.has_rows_for(self._answers):
             return True  # Callers wait, so nothing is gained by waiting.
-        return load.owes_commit or dirty_count - expired_count >= DIRTY_KEYS_MAX
+        return load.awaits_commit or dirty_count - expired_count >= DIRTY_KEYS_MAX
 
     def note_commit(self, busy_s: float) -> None:
         is_light = busy_s - self._committed_busy_s < self._interval_s * TRICKLE_SHARE

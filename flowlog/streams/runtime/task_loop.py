@@ -209,7 +209,7 @@ class TaskLoop:
         ends_load = any(
             task.is_dirty and not task.is_loaded for task in self._tasks.running.values()
         )
-        self.load.has_more_work |= ends_load or self.load.owes_commit
+        self.load.has_more_work |= ends_load or self.load.awaits_commit
         self.pacing.note_commit(self._steps.busy_s)
         self._committer.commit(may_defer=True)
 

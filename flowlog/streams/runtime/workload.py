@@ -132,7 +132,7 @@ class Workload:
         return any(task.wants_commit for task in self._tasks)
 
     @property
-    def owes_commit(self) -> bool:
+    def awaits_commit(self) -> bool:
         """Whether async calls, or views that hold rows, go on only after a commit."""
         return any(task.awaits_commit for task in self._tasks)
 

@@ -10,8 +10,9 @@ A *stage* is a step of a task that buffers rows and emits results. A row takes o
                                     the pool runs its call            later turn of the stage
 
 The base class, `CallQueue`, keeps that queue, emits the results in order, and stores the waiting records
-with each commit. The whole task waits until the queue is empty if a record cannot be stored, or if the
-results meet something that would be further along by then: a table, another branch or a loop.
+with each commit. The whole task waits until the queue is empty if the records cannot be stored, or if
+the results meet something that would be further along by then: a table, another branch, a loop or the
+wall clock.
 
 `LookAhead` starts calls for messages that the task has buffered, but not taken. A commit stores their
 results too (`keep_results`), so that a restart need not call again (`recall`).
@@ -72,8 +73,8 @@ def may_suspend(function: AsyncFunction) -> bool:
 class AsyncStage(CallQueue):
     """The stage that runs a stateless async step.
 
-    It submits a call to the worker's pool for each row as it comes. A row's value is the tuple of the
-    function's arguments. An `Item` wraps those if the call needs more, such as retries or a `ctx`.
+    A row's value is the tuple of the function's arguments. An `Item` wraps those if the call needs
+    more, such as retries or a `ctx`.
     The pool knows the step as its `caller`, which also collects the calls that have ended.
     """
 
@@ -200,7 +201,8 @@ class AsyncStage(CallQueue):
             if tools.traces is not None:
                 item.trace = tools.traces.context_of(self.node, key, message)
             values = (item,)
-        elif TRAIL.calls_left and self.may_suspend:  # A crash report names the message.
+        elif TRAIL.calls_left and self.may_suspend:
+            # The first calls of a process name their messages, to find a record that crashes it.
             return Call(self.caller, self._ordering_key(key), values, message=message)
         return Call(self.caller, self._ordering_key(key), values)
 
@@ -220,7 +222,7 @@ class AsyncStage(CallQueue):
         """Call the function for queued records. Each keeps a copy, as the call may change its values."""
         calls = []
         for record in records:
-            if record.has_returned:
+            if record.has_returned:  # It was loaded with its result.
                 record.is_done = True
             elif self._may_start:
                 key, values, timestamp_ms, message, time_ms, headers = record.row

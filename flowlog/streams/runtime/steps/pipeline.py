@@ -10,14 +10,15 @@ The stateless steps between a topic or stage and the next ones form an *operator
 `run` gives a batch to its topic's chain, which fills the buffers of the first stages. Each stage then
 gets a turn, in the order of the graph, and hands its results to the chain after it (`forward`).
 In a `flush` each stage gets a last turn, and emits its changes. Those still pass through the later
-stages, so one commit has all effects of its input. `written` updates the stores once that is durable.
+stages, so a commit has the effects of its input, or stores what is still owed, such as records that wait
+for calls. `written` updates the stores once that is durable.
 
 Two things interrupt this order. An async step may have to wait for its calls: the later stages then get
 no turn until `process_stages` or `flush` is called again, and the task is in a waiting state.
 And a job, such as a migration, may stop all steps until their stores are ready (`may_run`).
 
 A stage takes its turn at the time that its input has reached (`input_time_ms`). That is the task's
-stream time, unless earlier records are still to come; `task_time.py` lists the cases.
+stream time, unless earlier records are still to come. `task_time.py` compares all times of a step.
 """
 
 from __future__ import annotations
@@ -141,7 +142,7 @@ class Pipeline:
 
         # What jobs set
         self.migrated: dict[str, Flushed] = {}
-        """By store, the rows that a migration has converted, and that the next commit replaces."""
+        """By store, the rows that a job such as a migration has converted, and that the next commit replaces."""
         self.may_use_packed_format = False
         """Whether all workers can read partial aggregates, so that it may write them to topics."""
         self.transactions: dict[str, TransactionInput] = {}
@@ -169,7 +170,7 @@ class Pipeline:
         """The topics of which each message must pass all stages before the next one starts."""
         followers = self.chains.after_stage
         for index, stage in enumerate(sub_topology.stages, 1):
-            if stage.is_one_by_one:
+            if stage.is_one_by_one:  # It sorts records, which join a table that they change.
                 later = self._all_stages[index:]
                 followers[stage.node] = partial(self._run_one_by_one, followers[stage.node], later)
         self._flush_at = 0
@@ -192,6 +193,7 @@ class Pipeline:
         return self.stores if self.views is None else self.views.stores_for(node, self.stores)
 
     def _look_up(self, table: OperatorNode, key: bytes) -> tuple[Any, int]:
+        """A table's row and its time, to tell whether a step has only failed on an empty total."""
         operator = self.stage_of(table).operator
         assert isinstance(operator, Table), table.name
         return operator.value_of(key)
@@ -257,7 +259,7 @@ class Pipeline:
         step_times.note_rows(stage)
         time_ms = self.time.input_time_ms(stage.node)
         if isinstance(stage, OperatorStage) and step_times.is_behind(stage.node):
-            stage.limit_rows_to(time_ms)  # Those of other branches have the task's time.
+            stage.limit_rows_to(time_ms)  # Rows from other branches still carry the task's time.
         stage.process(time_ms)
         return time_ms
 
@@ -311,7 +313,7 @@ class Pipeline:
         `inputs_read` has the offsets that the stores then reflect. Returns False if it has to wait for
         async calls; call it again then.
         """
-        if not self.may_run:  # The commit has only the rows that a migration has converted.
+        if not self.may_run:  # The commit has only the rows that jobs have converted, if any.
             while self.migrated:
                 name, flushed = self.migrated.popitem()
                 migrating = next(stage for stage in self.operator_stages if stage.node.name == name)
@@ -343,6 +345,7 @@ class Pipeline:
     def _add_flushed(
         self, stage: OperatorStage, flushed: Flushed, inputs_read: InputsRead, number: int
     ) -> None:
+        """While the steps run and records wait for calls, the changelog gets the offsets even without rows."""
         self.store_writer.add(
             stage.node.name,
             flushed,
@@ -361,6 +364,7 @@ class Pipeline:
                 self._write_store(stage, inputs_read, commit_number)
             if self.may_run:
                 stage.written(self.time.input_time_ms(stage.node), memory, self._ask_for_cleanup)
+        # Each cache has just been cut to its share, so earlier requests to shrink are met.
         self.has_cleanup = any(stage.needs_commit for stage in self.operator_stages)
         self.old_records.deleting.clear()
         self._task_context.counters.commit(self.id, self.tally)
@@ -374,12 +378,13 @@ class Pipeline:
         """Write a store, with the time by which queries tell its closed and expired rows."""
         # Behind steps that hold rows back, windows go by an earlier time, which only their stage knows.
         time_ms = stage.now_ms if stage.node.time.has_windows else self.time.time_of(stage.node)
-        end_ms = None
-        if stage.end_ms is not None:  # The end of the input does not move the time of retention.
-            end_ms = time_ms
-            time_ms = self.time.expiry_ms(stage)
+        has_ended = stage.end_ms is not None
         self.store_writer.write(
-            stage.node.name, inputs_read, commit_number, stream_time_ms=time_ms, end_ms=end_ms
+            stage.node.name,
+            inputs_read,
+            commit_number,
+            stream_time_ms=self.time.expiry_ms(stage) if has_ended else time_ms,
+            end_ms=time_ms if has_ended else None,
         )
 
     def _ask_for_cleanup(self) -> None:

@@ -1,14 +1,21 @@
 """The stream time of a task, and the time that each of its steps sees.
 
-A step's time is the task's, except in these cases:
-
-    earlier records wait for async calls            it stays at the oldest of them    `Holds.limit_time`
-    an earlier step gives records earlier times     it follows that step's results    `StepTimes`
-    a job, such as a backfill, brings old records   it stays where the job is         `Holds.held_times`
-    its input has ended                             it moves past its last window     `Holds.end_times`
-
 Records move the task's time as they run through the steps. `TaskProgress` moves it by the watermarks
-of other tasks, and when an input is idle.
+of other tasks, and when an input is idle. In most apps, all steps have that time. Otherwise each of
+these times follows from the one above it:
+
+    stream_time_ms   the task's
+    input_time_ms    how far a step's input is. It stays at the oldest record that waits for a call
+                     before the step. Behind a function that gives records earlier times, it follows
+                     those. Behind one that may do so, it is -1 until the step's first record.
+    time_of          what a step sees. It moves past the last window when the input has ended, and it
+                     stays behind while a job, such as a backfill, brings earlier records.
+    stage.now_ms     what the step's operator goes by. Behind steps that hold rows back until a commit,
+                     it trails by their `delay_ms`, and moves only in a flush.
+    expiry_ms        what retention counts by. The end of the input does not move it.
+
+Two kinds of operator keep a further time. A join forgets rows by one that stands still while an input
+is silent (`set_join_time`). A table with `time_per_key=True` closes each key's windows by its own.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ class TaskHold:
     holds_handover = False
     """Whether the next version of the app has to wait before it takes over the task."""
     defers_commit = False
-    """Whether scheduled commits leave the task out, so that it sends nothing. Other commits include it."""
+    """Whether the loop's own commits leave the task out, so that it sends nothing. Other commits include it."""
     has_input_ended = False
     """Whether no more input will come, so that `emit=fl.every(...)` holds nothing back."""
     incomplete: frozenset[str] = frozenset()

@@ -18,9 +18,12 @@ Two things decide what a task may do next:
 - Its `holds` say what jobs, async steps and gathered views hold back: its input, its time, its commits
   or its queries. `holds.py` has that interface.
 
-It takes input if it is running, and its holds allow it; see `process`. A commit includes it if it
-`is_dirty` and `may_flush`. Only the commits on the loop's schedule also leave out a task that defers them.
-The loop chooses when to commit, and which task runs next.
+It may take input if it is running, and its holds allow it; see `process`. The worker's loop chooses which
+such task runs next. It skips one that is far ahead of the other writers of its topics, and one with
+async steps while the worker's tables load.
+
+A commit includes the task if it `is_dirty` or is being released, if it `may_flush`, and if that `flush`
+completes. The loop's own commits also leave it out while a hold defers them, but a rebalance's do not.
 """
 
 from __future__ import annotations
@@ -238,7 +241,7 @@ class Task:
 
     @property
     def is_resting(self) -> bool:
-        """Whether `process` would find nothing to do, and nothing to note."""
+        """Whether the loop may skip it until the next poll. With async steps, a call may end any time."""
         has_messages = any(self.inputs.topics)
         return not (has_messages or self.wall_timers.may_be_due or self.calls.queues)
 
@@ -258,7 +261,7 @@ class Task:
             self.progress.needs_commit = True
             return fired
         count = self._take_turn(limit)
-        # Its async steps collect several turns, to overlap the calls.
+        # With several inputs, its async steps collect several turns, to overlap the calls.
         if self.calls.collecting and count:
             while count < limit and (more := self._take_turn(limit - count)):
                 count += more
@@ -309,6 +312,7 @@ class Task:
         self.pipeline.process_stages()
 
     def _close_at(self, node: Node, time_ms: int) -> None:
+        """Move the time that a step goes by, and note that for the warning about late records."""
         self.progress.advance_step_to(node, time_ms)
         if self.time.step_times.is_behind(node):
             self.time.step_times.advance_to(node, time_ms)
@@ -349,7 +353,7 @@ class Task:
 
     @property
     def needs_partition_counts(self) -> bool:
-        """Whether its work since the last commit is right only if no input has grown."""
+        """Whether its work since the last commit is right only if no input has gained partitions."""
         has_read = self.next_offsets != self.committed_offsets
         return has_read and self._placement_check.needs_partition_counts(
             self.topics, self.outputs.topics
@@ -498,6 +502,7 @@ class Task:
         """What generated code needs to keep and check time. `topic`: its input; "" after a stage."""
         arguments: dict[str, Any] = self.progress.time_functions(topic)
         arguments["set_aside"] = self.time_checks.set_aside
+        # A foreign-key join orders its subscriptions by this.
         arguments["version"] = lambda: (self.stream_time_ms, self._stamp.number)
         for parameter, written in chain.clocks.items():
             arguments[parameter] = self.progress.watermarks.sent[written.name]
