@@ -38,7 +38,8 @@ spec:
   replicas: 2
   podManagementPolicy: Parallel
   # A rolling update would run old and new code side by side, and an old worker refuses new commands
-  # and drops new fields. To deploy, scale to zero first: see docs/operating/kubernetes.md.
+  # and drops new fields. So pods are replaced only when you delete them. To deploy, scale to zero
+  # first, unless all classes and steps stay as they are: see docs/operating/kubernetes.md.
   updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app: shop}
