@@ -145,7 +145,7 @@ class DrillDeployment:
     def _prometheus_config(self):
         """The guide's file with today's targets, and shorter intervals."""
         first = GuideSection("operating/watch", "Metrics, alerts and a dashboard").block("yaml")
-        secured = GuideSection("operating/watch", "On a secured cluster").block("yaml")
+        secured = GuideSection("operating/monitoring", "On a secured cluster").block("yaml")
         if not self.has_logins:
             secured = secured.replace("metrics-token", "http.token")
         config = yaml.safe_load(first) | yaml.safe_load(secured)

@@ -27,7 +27,7 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
         command.replace("kafka1:9092", f"127.0.0.1:{port}")
         .replace(",kafka2:9092", "")
         .replace("/var/lib/", "")
-        for command in (commands("operating/workers")[0], *commands("operating/migrate")[:2])
+        for command in (*commands("operating/apache-kafka"), *commands("operating/migrate")[:2])
     )
     terminal.run(create)
     terminal.run(copy)
@@ -61,7 +61,7 @@ def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
     terminal.save("shop.py", "guide/queries")
     terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")
     get, scan, curl, lookup = commands("guide/queries")
-    [worker] = [one for one in commands("operating/workers") if "--standbys" in one]
+    [worker] = commands("operating/worker-state")
     http, new_http = (f"127.0.0.1:{free_port()}" for _ in range(2))
     old = terminal.start(f"{worker} --http {http}", until="tasks")
     terminal.run("""echo '{"customer": "ada", "total": 25}' | flowlog produce orders""")
@@ -73,7 +73,8 @@ def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
     assert "25" in terminal.run(f"{get} --http {http}")
     assert "ada" in terminal.run(f"{scan} --http {http}")
 
-    plan, topology, describe, _, reset = commands("guide/changing-an-app")
+    plan, topology, describe = commands("guide/plan")
+    [reset] = commands("guide/resetting")
     rebuild = commands("guide/rebuilding")[0]
     assert "run: flowlog worker shop.py" in terminal.run(plan)
     assert "spent" in terminal.run(topology)

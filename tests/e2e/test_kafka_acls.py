@@ -1,4 +1,4 @@
-"""The ACLs of docs/operating/workers.md are enough, on Apache Kafka and on flowlog, with a login."""
+"""The ACLs of docs/operating/app-rights.md suffice, on Apache Kafka and on flowlog, with a login."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from tests.e2e.worker_process import WorkerProcess
 from tests.process import Process
 from tests.waiting import stretched, wait_until
 
-PAGE = Path(__file__).parents[2] / "docs/operating/workers.md"
+PAGE = Path(__file__).parents[2] / "docs/operating/app-rights.md"
 NAMED_TOPICS = ("orders", "rates", "copies")
 CALLS = "send", "subscribe", "changes", "execute", "history", "get", "caught_up", "dlq"
 """Each is a user who has only the ACLs of that call."""
