@@ -54,7 +54,7 @@ def worker_metrics() -> list[Metric]:
 
 def blocks() -> Iterator[str]:
     yield "# Metrics and alerts"
-    yield "[Watch brokers and workers](../operating/watch.md) shows how to set them up."
+    yield "[Watch an app](../operating/watch.md) shows how to set them up."
     yield "## Brokers"
     yield _table(METRICS)
     yield (

@@ -47,7 +47,7 @@ def blocks() -> Iterator[str]:
     )
     yield table(("property", "value", "used by"), _client_rows())
     yield (
-        "The [direct transport](../operating/workers.md#transports) has the same timeouts and smaller"
+        "The [direct transport](../operating/transports.md) has the same timeouts and smaller"
         " buffers. It supports the usual values of these properties, and any other selects"
         f" librdkafka: {', '.join(map(code, sorted(HONOURED)))}."
     )
