@@ -210,8 +210,9 @@ def test_a_record_that_was_dropped_before_its_older_row_came_is_a_loss(losses, r
     assert losses() == expected
 
 
-@pytest.mark.parametrize("options", [{}, {"history": "1d"}])
-def test_the_plan_of_a_rebuild_names_the_joins_that_get_todays_rows(options, monkeypatch):
+@pytest.fixture
+def plans(monkeypatch):
+    """The plans of the test's rebuilds."""
     plans = []
     plan_class = rebuild_plan.RebuildPlan
 
@@ -220,6 +221,30 @@ def test_the_plan_of_a_rebuild_names_the_joins_that_get_todays_rows(options, mon
         return plans[-1]
 
     monkeypatch.setattr(rebuild_plan, "RebuildPlan", noted_plan)
+    return plans
+
+
+@pytest.mark.parametrize("late", [None, "late-clicks"])
+def test_the_plan_of_a_rebuild_says_that_late_records_may_count(late, plans):
+    def counting_hours(version, grace):
+        app = fl.App("app", version=version)
+        window = fl.tumbling("1h", grace=grace, retention="90d")
+        app.topic("in", value=int).count(name="hours", window=window, late=late).to("out")
+        return app
+
+    with counting_hours(1, "1m").test(partitions=1) as t:
+        for hour in 1, 5, 1:
+            t.send("in", 1, key="a", timestamp=hour * 3_600_000)
+        t.deploy(counting_hours(2, "1d"))
+    notes = "\n".join(plans[-1].notes)
+    assert ("late for hours may count now, although they stay in late-clicks" in notes) == bool(
+        late
+    )
+    assert "those of the last 90d are corrected" in notes
+
+
+@pytest.mark.parametrize("options", [{}, {"history": "1d"}])
+def test_the_plan_of_a_rebuild_names_the_joins_that_get_todays_rows(options, plans):
     with pricing(**options).test(partitions=1) as t:
         t.send("prices", 2, key="a")
         t.send("in", 1, key="a")

@@ -49,7 +49,7 @@ from flowlog.streams.control.logs.matches import with_current_matches
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_plan import advised_findings, problems
 from flowlog.streams.control.planning.change_survey import cluster_problems
-from flowlog.streams.control.planning.rebuild_plan import lookup_notes
+from flowlog.streams.control.planning.rebuild_plan import replay_notes
 from flowlog.streams.control.planning.repeated_calls import calls_after_reset, calls_warning
 from flowlog.streams.control.resources.inventory import Inventory, kind_of, take_inventory
 from flowlog.streams.ports import Admin
@@ -253,7 +253,7 @@ def reset_command(
         for note in missing_input(admin, plan.sources, topology):
             chosen.note(note)
         if topology is not None:
-            for note in lookup_notes(topology):
+            for note in replay_notes(topology):
                 chosen.note(note)
     else:
         chosen.note(

@@ -112,9 +112,10 @@ def test_the_doctor_warns_of_open_letters_before_they_expire():
         admin, story.cluster.settings["a-dlq"] = story.simulation.admin, WEEK
         [letter], clock = story.cluster.read("a-dlq"), story.cluster.clock
         clock.now_s += (letter.timestamp()[1] + 3 * DAY_MS - clock.now_ms()) / 1000
-        assert not list(check_letters(admin, "a", None))
+        assert [found.status for found in check_letters(admin, "a", None)] == ["note"]
         clock.now_s += 86_400
         [found] = check_letters(admin, "a", None)
+        assert found.status == "warning"
         assert found.message.startswith("1 open dead letter in a-dlq will expire, the first in")
         store = AppLetters(admin, "a", None)
         store.ask(store.read(), "dropped")

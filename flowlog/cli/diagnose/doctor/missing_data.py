@@ -1,7 +1,7 @@
 """`flowlog doctor`: checks for data that an app lacks, or will soon lack, although no worker has stopped.
 
 It reports losses that workers have noticed, records that steps have left out, and dead letters
-that are about to expire.
+that are still open.
 """
 
 from __future__ import annotations
@@ -59,16 +59,16 @@ def check_left_out(activity: AppActivity) -> Iterator[Finding]:
 
 
 def check_letters(admin: Admin, app: str, topology: Topology | None) -> Iterator[Finding]:
-    """One finding for each topic with open dead letters that are past half of its retention."""
+    """One finding for each topic with open dead letters; a warning once half of its retention has passed."""
     store = AppLetters(admin, app, topology)
     now_ms = admin.clock.now_ms()
     letters = store.read(offsets_max=LETTER_OFFSETS) if store.topics else []
     records = [letter.record for letter in letters if not letter.is_settled]
     for topic in sorted({record.topic for record in records}):
-        if (kept_ms := retention_ms(admin.topic_settings(topic))) is None:
-            continue
-        ages = (now_ms - record.timestamp_ms for record in records if record.topic == topic)
-        if old := [age_ms for age_ms in ages if age_ms > kept_ms / 2]:
+        kept_ms = retention_ms(admin.topic_settings(topic))
+        ages = [now_ms - record.timestamp_ms for record in records if record.topic == topic]
+        command = f"flowlog dlq list {store.app} --topic {topic}"
+        if kept_ms is not None and (old := [age_ms for age_ms in ages if age_ms > kept_ms / 2]):
             left_s = (kept_ms - max(old)) / 1000
             when = f"in {short_duration(left_s)}" if left_s > 0 else "at any moment"
             yield Finding(
@@ -76,5 +76,8 @@ def check_letters(admin: Admin, app: str, topology: Topology | None) -> Iterator
                 "warning",
                 f"{plural(len(old), 'open dead letter')} in {topic} will expire, the first {when}",
                 "replay or drop them, or raise the topic's retention.ms",
-                f"flowlog dlq list {store.app} --topic {topic}",
+                command,
             )
+        else:
+            message = f"{topic} has open dead letters, whose records the results lack"
+            yield Finding("dead-letters", "note", message, "replay or drop them", command)

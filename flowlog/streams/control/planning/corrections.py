@@ -11,6 +11,7 @@ from typing import Final
 from flowlog.streams.control.checks.input_growth import first_records
 from flowlog.streams.control.logs.resync import last_positions
 from flowlog.streams.control.resources.inventory import Inventory
+from flowlog.streams.durations import to_text
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import RESET
@@ -67,8 +68,11 @@ def correction_gaps(topology: Topology, earlier: Inventory, kept: Collection[str
             yield f"{node.name} has another kind of keys, so its old rows are not deleted from {topics}"
         elif table.has_other_windows:
             yield f"windows that are past the retention of {node.name} keep their old size and values in {topics}"
-        elif (node.window or node.window_of_rows) and node.name not in kept:
-            yield f"windows that are past the retention of {node.name} keep their old values in {topics}; with a longer retention=, more of them are corrected"
+        elif (window := node.window or node.window_of_rows) and node.name not in kept:
+            yield (
+                f"windows that are past the retention of {node.name} keep their old values in {topics};"
+                f" with this code's retention=, those of the last {to_text(window.retention_ms)} are corrected"
+            )
 
 
 def refuse_stale_rows(admin: Admin, topology: Topology, earlier: Inventory) -> None:

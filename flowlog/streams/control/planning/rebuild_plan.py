@@ -382,16 +382,26 @@ def _notes(
         if change.kind == "time":
             yield f"the ts= of {change.detail} has changed: the switch fails if {change.store} gets other times. In that case undo the change, or keep the version, {RESET}"
     yield from misread_inputs(topology, facts.inventory.definitions, history_topics(topology, kept))
-    yield from lookup_notes(topology, steps_off(topology, kept))
+    yield from replay_notes(topology, steps_off(topology, kept))
     yield from correction_gaps(topology, facts.inventory, kept)
     if previous and previous.until_ms and previous.version != version:
         yield f"version {previous.version} is deleted first, so no rollback can go back to it"
 
 
-def lookup_notes(topology: Topology, off: Collection[object] = ()) -> Iterator[str]:
-    """Warnings of the joins without `history=` that get old records again, except those in `off`."""
+def replay_notes(topology: Topology, off: Collection[object] = ()) -> Iterator[str]:
+    """Warnings of the steps that may treat an old record differently when they get it again.
+
+    The steps in `off` get no old records.
+    """
     for node in all_steps(topology):
-        if node in off or not isinstance(node, MapNode) or node.is_as_of or node.history:
+        if node in off:
+            continue
+        if node.late_topic is not None:
+            yield (
+                f"records that were late for {node.public_name} may count now, although they stay in"
+                f" {node.late_topic.name}: do not add those to its new results"
+            )
+        if not isinstance(node, MapNode) or node.is_as_of or node.history:
             continue
         for table in looked_up_by(node):
             yield (
