@@ -105,14 +105,14 @@ class Benchmark:
         count = self._options.events or JOBS[job].event_count
         if not isinstance(framework, Peer):
             return self._inputs.of(job, count)
-        count = count // 4 if job in framework.slow_jobs else count
+        count = framework.event_count(job, count)
         return self._inputs.of(job, count, as_debezium=framework.reads_debezium)
 
     def _add_notes(self, job: str, rows: Sequence[Row]) -> None:
         bare_us = 0.0
         for row in rows:
             if isinstance(row.framework, Peer):
-                if len(row.rounds) > 1 and not has_settled(row.rates):
+                if row.framework.has_jit and len(row.rounds) > 1 and not has_settled(row.rates):
                     row.notes.append(RISING)
             elif job in FUNCTIONS:
                 bare_us = bare_us or bare_loop_us(job, self._input(job, row.framework).bids)
@@ -170,11 +170,15 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
     parser.add_argument(
         "--frameworks",
-        default="flowlog,flowlog-2,kafka-streams,flink,pathway",
+        default="flowlog,flowlog-2,kafka-streams,flink,quix-streams,bytewax,pathway",
         help=", ".join(FRAMEWORKS),
     )
-    parser.add_argument("--threads", default="2,1", help="the thread counts that each peer tries")
-    parser.add_argument("--warm-ups", type=int, default=10, help="the most for each peer and job")
+    parser.add_argument(
+        "--threads",
+        default="2,1",
+        help="the thread counts that each peer tries; one with processes takes the first",
+    )
+    parser.add_argument("--warm-ups", type=int, default=10, help="the most for each JVM and job")
     parser.add_argument(
         "--skip-slower",
         action="store_true",

@@ -116,6 +116,8 @@ def drain(
             return _quiet_from_s(used, output)
 
         wait_answers(source, source.topic, source.total)
+        for one in programs:  # The others would have taken over the work of one that has ended.
+            one.check_running()
         first_s = min(first[0] for one in programs if (first := one.report("first")))
         end_s = output.appended_s
         if isinstance(source, PaymentsInput):

@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
-import venv
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, Protocol
 
 from benchmarks.streams.jobs import LARGE, QUERIES, RESTORE, REVENUE
 from benchmarks.streams.program import Program
+from flowlog.base.ports import LOOPBACK, free_ports
 
+QUIX_STREAMS: Final = "quixstreams==3.28.2"
 _HERE = Path(__file__).parent
 _JVM_OPTIONS: Final = (
     *("-XX:+UseParallelGC", "-Xmx4g", "-Xmn256m"),
     "-XX:-UseDynamicNumberOfCompilerThreads",  # The time of a thread that has ended is unknown.
 )
 _READY_S: Final = 60.0
+_EVENTS_MIN: Final = 2_000
 
 
 class MissingToolError(Exception):
@@ -128,13 +131,18 @@ class Jvm:
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """A file of `programs/` that runs with packages of its own, in a new process for each job."""
+    """A file of `programs/` that runs with packages of its own, in a new process for each job.
+
+    `python_version` is set if the packages do not run on this Python.
+    """
 
     name: str
     packages: tuple[str, ...]
+    python_version: str | None = None
 
     def running(self, *arguments: str) -> Program:
-        python, path = python_with(self.packages), _HERE / "programs" / self.name
+        python = python_with(self.packages, self.python_version)
+        path = _HERE / "programs" / self.name
         return Program([str(python), "-I", str(path), *arguments])
 
 
@@ -142,7 +150,9 @@ class Script:
 class Peer:
     """Another framework, and the `jobs` that it has. `state` is "heap" or "rocksdb".
 
-    In its `slow_jobs` it gets a quarter of the events, so that its runs are not much longer.
+    Attributes:
+        event_divisors: by how much it gets fewer events in a job, so that its runs are not much longer.
+        runs_processes: it gets a process in place of each thread, because of Python's global lock.
     """
 
     name: str
@@ -150,33 +160,73 @@ class Peer:
     jobs: tuple[str, ...] = ()
     thread_count: int = 2
     state: str = "rocksdb"
-    slow_jobs: tuple[str, ...] = ()
+    event_divisors: Mapping[str, int] = field(default_factory=dict, hash=False)
     updates_windows: bool = False
     reads_debezium: bool = False
+    runs_processes: bool = False
+
+    @property
+    def has_jit(self) -> bool:
+        """Whether it gets faster from run to run."""
+        return isinstance(self.host, Jvm)
+
+    def event_count(self, job: str, full_count: int) -> int:
+        """Its part of the events that flowlog gets. A tiny input stays whole."""
+        return max(full_count // self.event_divisors.get(job, 1), min(full_count, _EVENTS_MIN))
 
     @contextmanager
     def running(self, *arguments: str) -> Iterator[Sequence[Program]]:
-        with (
-            TemporaryDirectory(prefix="flowlog-bench-") as folder,
-            self.host.running(*arguments, folder, str(self.thread_count), self.state) as program,
-        ):
-            yield [program]
+        with TemporaryDirectory(prefix="flowlog-bench-") as folder, ExitStack() as programs:
+            shared = *arguments, folder, str(self.thread_count), self.state
+            yield [
+                programs.enter_context(self.host.running(*shared, *own))
+                for own in self._process_arguments()
+            ]
+
+    def _process_arguments(self) -> list[list[str]]:
+        """Each of several processes gets its number, and an address for each of them."""
+        if not self.runs_processes:
+            return [[]]
+        addresses = [f"{LOOPBACK}:{port}" for port in free_ports(self.thread_count)]
+        return [[str(number), *addresses] for number in range(self.thread_count)]
 
 
 def _wait_ready(jvm: Program) -> None:
     jvm.wait_until(lambda: jvm.report("ready") is not None, "become ready", _READY_S)
 
 
-def python_with(packages: Sequence[str]) -> Path:
-    """The Python of a cached virtual environment that has these packages."""
+def python_with(packages: Sequence[str], version: str | None = None) -> Path:
+    """The Python of a cached virtual environment that has these packages.
+
+    It is this Python, unless a `version` such as "3.12" is given.
+    Raises MissingToolError if neither that version nor micromamba is installed.
+    """
     folder = cache_folder() / "-".join(packages).replace("==", "-")
     python = folder / ("Scripts" if os.name == "nt" else "bin") / "python"
     if not (folder / ".complete").exists():
         print(f"  installing {', '.join(packages)}", flush=True)
-        venv.create(folder, with_pip=True, clear=True)
+        base = _find_python(version) if version else sys.executable
+        _run([base, "-m", "venv", "--clear", str(folder)])
         _run([str(python), "-m", "pip", "install", "--quiet", *packages])
         (folder / ".complete").touch()
     return python
+
+
+def _find_python(version: str) -> str:
+    """That Python from the PATH, or else from conda-forge."""
+    name = f"python{version}"
+    folder = cache_folder() / name
+    installed = str(folder / "bin" / name)
+    for python in name, installed:
+        # A version manager's stub can be on the PATH, and fail.
+        with suppress(OSError, subprocess.CalledProcessError):
+            subprocess.run([python, "-c", ""], check=True, capture_output=True)
+            return python
+    if shutil.which("micromamba") is None:
+        raise MissingToolError(f"this needs {name} on the PATH, or micromamba to install it")
+    create = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(folder)]
+    _run([*create, "--channel", "conda-forge", f"python={version}"])
+    return installed
 
 
 def _run(command: Sequence[str]) -> None:
@@ -214,10 +264,40 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
         "Kafka Streams",
         Jvm("kafka_streams", "4.3.0"),
         (*QUERIES, LARGE, RESTORE),
-        slow_jobs=("q5", "q7", "q11", "q17", "q4", "frames"),
+        event_divisors=dict.fromkeys(("q5", "q7", "q11", "q17", "q4", "frames"), 4),
         updates_windows=True,
     ),
     "flink": Peer("Flink SQL", Jvm("flink", "2.2.0"), (*QUERIES, LARGE, REVENUE), state="heap"),
+    "quix-streams": Peer(
+        "Quix Streams",
+        Script("quix_program.py", (QUIX_STREAMS,)),
+        # Its interval join looks only back in time, and misses a bid that arrives before its auction.
+        tuple(job for job in QUERIES if job != "q4"),
+        event_divisors={
+            "q1": 8,
+            "q2": 3,
+            "q5": 32,
+            "q7": 32,
+            "q11": 32,
+            "q17": 16,
+            "fold": 8,
+            "frames": 16,
+        },
+        updates_windows=True,
+        runs_processes=True,
+    ),
+    "bytewax": Peer(
+        "Bytewax",
+        Script(
+            "bytewax_program.py",
+            ("bytewax==0.21.1", "confluent-kafka==2.17.0", "orjson==3.13.0"),
+            python_version="3.12",  # It has no build for a later one.
+        ),
+        QUERIES,
+        state="heap",
+        event_divisors={"q1": 3, "q5": 8, "q7": 3, "q11": 3, "q17": 2, "q4": 8, "fold": 2},
+        runs_processes=True,
+    ),
     "pathway": Peer(
         "Pathway",
         # Pathway imports a class that the newest OpenTelemetry lacks.

@@ -25,7 +25,7 @@ class Program:
 
     A program reports in lines of a word and numbers: `first SECONDS` (since 1970),
     `restored SECONDS` (that it took). A JVM also reports `ready` before each job,
-    and Flink `ended` at the end of its input.
+    and Flink and Bytewax report `ended` at the end of their input.
     """
 
     def __init__(self, command: Sequence[str]) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from statistics import median
 
@@ -20,7 +20,7 @@ _HEAD = (
     "",
     "events/s",
     "rounds",
-    "times the faster peer",
+    "times the fastest peer",
     "CPU, µs an event",
     "of that, compiling",
     "broker's CPU",
@@ -61,7 +61,8 @@ class Row:
 def label(framework: Framework) -> str:
     """A framework's name, with a peer's settings."""
     if isinstance(framework, Peer):
-        return f"{framework.name} (threads: {framework.thread_count})"
+        unit = "processes" if framework.runs_processes else "threads"
+        return f"{framework.name} ({unit}: {framework.thread_count})"
     return framework.name
 
 
@@ -87,7 +88,30 @@ def summaries(rows: Sequence[Row]) -> str:
     for title, jobs in tables.items():
         lines = [[job, *(own.get(name, "") for name in names)] for job, own in jobs.items()]
         sections.append(f"### {title}\n\n{report.markdown(['', *names], lines)}")
-    return "\n\n".join(sections)
+    return "\n\n".join([*sections, *_over_python_peers(rows)])
+
+
+def _over_python_peers(rows: Sequence[Row]) -> Iterator[str]:
+    """A table for each peer without a JVM: flowlog's rate over its rate, in the jobs that it ran."""
+    rates = {(row.job, row.framework.name): median(row.rates) for row in rows if row.rounds}
+    frameworks = {row.framework.name: row.framework for row in rows}
+    ours = [name for name, one in frameworks.items() if not isinstance(one, Peer)]
+    for peer in (one for one in frameworks.values() if isinstance(one, Peer) and not one.has_jit):
+        lines = [
+            [_title(job), *(_ratio(rates.get((job, own)), rate) for own in ours)]
+            for (job, name), rate in rates.items()
+            if name == peer.name
+        ]
+        if ours and lines:
+            yield f"### Over {peer.name}\n\n{report.markdown(['', *ours], lines)}"
+
+
+def _ratio(rate: float | None, peer_rate: float) -> str:
+    return "" if rate is None else f"{rate / peer_rate:.2f}"
+
+
+def _title(job: str) -> str:
+    return "restore of a store, keys" if job == RESTORE else JOBS[job].title
 
 
 def _cells(row: Row, peers: Sequence[Row]) -> list[str]:
@@ -96,7 +120,7 @@ def _cells(row: Row, peers: Sequence[Row]) -> list[str]:
         ratio = f"{median(row.rates) / max(rivals):.2f}"
     served = [one.server_cpu_s * 1e6 / one.count for one in row.rounds if one.server_cpu_s]
     return [
-        "restore of a store, keys" if row.job == RESTORE else JOBS[row.job].title,
+        _title(row.job),
         label(row.framework),
         report.median_text(row.rates),
         ", ".join(map(report.number, row.rates)),

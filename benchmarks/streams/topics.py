@@ -115,10 +115,13 @@ def wait_coordinator(bootstrap: str, group: str, topic: str) -> None:
                 time.sleep(0.1)
 
 
-def delete_topics(bootstrap: str, prefix: str) -> None:
-    """Delete a run's topics, so that the broker does not compact them during a later run."""
+def delete_topics(bootstrap: str, run_name: str) -> None:
+    """Delete a run's topics, so that the broker does not compact them during a later run.
+
+    Quix Streams has the run's name in the middle of its topics' names.
+    """
     admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
-    names = [name for name in admin.list_topics(timeout=30).topics if name.startswith(prefix)]
+    names = [name for name in admin.list_topics(timeout=30).topics if run_name in name]
     for future in admin.delete_topics(names).values():
         future.result(30)
 

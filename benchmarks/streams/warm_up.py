@@ -25,9 +25,14 @@ def warm_up(
     """Return the peer with its fastest thread count, and whether its rate settled.
 
     The first count runs until the rate has settled and the JVM compiles little, or `runs_max` times.
-    Each other count then gets one run.
+    Each other count then gets one run. A peer without a JIT runs only to compare thread counts, and
+    one with processes takes the first count.
     """
     first, *others = (replace(peer, thread_count=count) for count in thread_counts)
+    if not peer.has_jit:
+        if peer.runs_processes or not others:
+            return first, True
+        return max(first, *others, key=lambda one: run(one).rate), True
     rates: list[float] = []
     for _ in range(runs_max):
         rates.append((done := run(first)).rate)

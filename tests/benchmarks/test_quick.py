@@ -157,6 +157,17 @@ def test_the_other_stream_jobs_get_the_right_answers_in_two_processes() -> None:
 
 
 @pytest.mark.e2e
+@pytest.mark.servers
+@pytest.mark.slow
+@pytest.mark.parametrize(("peer", "job_count"), [("quix-streams", 8), ("bytewax", 9)])
+def test_a_python_peer_gets_the_right_answers_in_two_processes(peer: str, job_count: int) -> None:
+    """The first run installs the peer."""
+    table = _run("benchmarks.streams", "--frameworks", peer)
+
+    assert len(re.findall(r"\(processes: 2\) \| \d", table)) == job_count
+
+
+@pytest.mark.e2e
 @pytest.mark.slow
 def test_the_view_with_two_joins_gets_the_right_answers() -> None:
     assert "two joins" in _run("benchmarks.streams", "--frameworks", "flowlog", "--jobs", "revenue")

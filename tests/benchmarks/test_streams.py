@@ -13,7 +13,14 @@ import pytest
 from benchmarks.streams.answers import difference
 from benchmarks.streams.drain import Drained
 from benchmarks.streams.events import CLOSING_MS, START_MS, auctions_file, bids_file, rows
-from benchmarks.streams.frameworks import Flowlog, Jvm, Peer
+from benchmarks.streams.frameworks import (
+    FRAMEWORKS,
+    Flowlog,
+    Jvm,
+    MissingToolError,
+    Peer,
+    python_with,
+)
 from benchmarks.streams.inputs import Input
 from benchmarks.streams.jobs import JOBS
 from benchmarks.streams.program import ProgramFailedError
@@ -88,6 +95,58 @@ def test_a_warm_up_goes_on_while_the_jvm_compiles_for_a_tenth_of_its_time() -> N
     warm_up(PEER, lambda _: run(100, shares.pop(0)), [2], 6)
 
     assert shares == [0.04]
+
+
+@pytest.mark.parametrize(
+    ("name", "thread_counts_run", "thread_count"), [("bytewax", [], 2), ("pathway", [2, 1], 1)]
+)
+def test_a_peer_without_a_jit_runs_only_to_compare_thread_counts(
+    name: str, thread_counts_run: list[int], thread_count: int
+) -> None:
+    run_peer = Mock(side_effect=lambda one: run(100 // one.thread_count))
+
+    peer, has_settled = warm_up(FRAMEWORKS[name], run_peer, [2, 1], 10)
+
+    assert [call.args[0].thread_count for call in run_peer.call_args_list] == thread_counts_run
+    assert (peer.thread_count, has_settled) == (thread_count, True)
+
+
+@pytest.mark.parametrize(
+    ("job", "full_count", "count"),
+    [("q5", 80_000, 10_000), ("q1", 80_000, 80_000), ("q5", 500, 500)],
+)
+def test_a_peer_gets_fewer_events_in_its_slow_jobs(job: str, full_count: int, count: int) -> None:
+    peer = Peer("peer", PEER.host, event_divisors={"q5": 8})
+
+    assert peer.event_count(job, full_count) == count
+
+
+def test_the_results_compare_flowlog_with_the_fastest_peer_and_with_each_python_peer() -> None:
+    rates = {"flowlog": 600, "flink": 400, "quix-streams": 50, "bytewax": 200}
+    rows = [Row("q1", FRAMEWORKS[name], [run(rate)]) for name, rate in rates.items()]
+    rows.append(Row("q4", FRAMEWORKS["flowlog"], [run(100)]))
+
+    text = summaries(rows)
+
+    head = "\n\n|  | flowlog |\n|---|---|\n"
+    assert "| map (q1) | 1.50 |" in text
+    assert text.endswith(
+        f"### Over Quix Streams{head}| map (q1) | 12.00 |\n\n"
+        f"### Over Bytewax{head}| map (q1) | 3.00 |"
+    )
+
+
+def test_a_python_that_is_only_a_failing_stub_is_reported_as_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stub = tmp_path / "python3.12"
+    stub.write_text("#!/bin/sh\nexit 127\n")
+    stub.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+
+    with pytest.raises(MissingToolError, match=r"python3\.12 on the PATH, or micromamba"):
+        python_with(["bytewax"], "3.12")
 
 
 @pytest.mark.parametrize(("share", "cells"), [(0.09, ["100", "9.0%"]), (0.1, ["100†", "10.0%"])])

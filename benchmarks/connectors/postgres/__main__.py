@@ -25,7 +25,7 @@ import psycopg
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from benchmarks.servers import FlowlogServer, cpu_seconds, peak_resident_mb
-from benchmarks.streams.frameworks import python_with
+from benchmarks.streams.frameworks import QUIX_STREAMS, python_with
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
@@ -35,7 +35,7 @@ from . import debezium
 from .flowlog_program import Sale
 
 HERE: Final = Path(__file__).parent
-QUIX: Final = ("quixstreams==3.28.1", "psycopg2-binary==2.9.11")
+QUIX: Final = (QUIX_STREAMS, "psycopg2-binary==2.9.11")
 COLUMNS: Final = "id bigint, shop text, cents bigint, weight float8, note text"
 ROWS: Final = """
 SELECT n, 'shop-' || n % 100, n % 9973, n % 80 / 8.0::float8, 'a note on sale ' || n
