@@ -36,7 +36,7 @@ from benchmarks.figures import with_two_digits
 ROOT: Final = Path(__file__).parents[1]
 PAGE_PATH: Final = ROOT / "docs/benchmarks.md"
 CHART_PATH: Final = ROOT / "docs/images/speed.svg"
-_LABEL_COLUMNS: Final = "", "job", "partitions"
+_LABEL_COLUMNS: Final = "", "job", "partitions", "orders that wait"
 _MEASURED: Final = re.compile(r"^(<!-- measured: (.+) -->\n\n?)(?:\|.*\n)*", re.MULTILINE)
 _MACHINE: Final = re.compile(r"^(<!-- measured on -->\n).*", re.MULTILINE)
 _TABLE: Final = re.compile(r"^(?:### (.+)\n\n)?(\|.*)\n\|---.*\n((?:\|.*\n)+)", re.MULTILINE)

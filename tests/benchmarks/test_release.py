@@ -1,5 +1,9 @@
+import re
+from xml.etree import ElementTree
+
 import pytest
 
+from benchmarks.chart import rates_chart
 from benchmarks.figures import with_two_digits
 from benchmarks.release import CHART_PATH, PAGE_PATH, chart_of, rewritten
 
@@ -73,6 +77,24 @@ def test_the_numbers_that_name_a_row_are_not_rounded():
     comment, head = "<!-- measured: broker -->\n", "|  | partitions | MB |\n|---|---|---|\n"
     page = rewritten(comment, lambda _: head + "| 1024 B | 128 | 128 |\n", "")
     assert page == comment + head + "| 1024 B | 128 | 130 |\n"
+
+
+def test_the_chart_prints_each_rate_and_says_which_job_a_peer_lacks():
+    row = {"": "q4", "flowlog, 2 processes": "1.0 M", "Quix Streams": "", "Bytewax": "900"}
+
+    panel = ElementTree.fromstring(rates_chart([row]))[-1]
+
+    texts = [element.text for element in panel if element.text]
+    assert texts == ["q4", "flowlog", "1.0 M", "Quix Streams", "lacks this job", "Bytewax", "900"]
+    assert [bar.get("width") for bar in panel.iterfind("{*}rect")] == ["136", "1"]
+
+
+def test_each_table_of_figures_has_a_command_that_measures_it():
+    figures, _, _ = PAGE_PATH.read_text().partition("## Method")
+
+    lines_above_tables = re.findall(r"(.+)\n\n\|", figures)
+
+    assert [line for line in lines_above_tables if not line.startswith("<!-- measured: ")] == []
 
 
 def test_the_chart_shows_the_published_rates():
