@@ -295,7 +295,7 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
         ),
         QUERIES,
         state="heap",
-        event_divisors={"q1": 3, "q5": 8, "q7": 3, "q11": 3, "q17": 2, "q4": 8, "fold": 2},
+        event_divisors={"q1": 3, "q5": 8, "q7": 3, "q11": 4, "q17": 2, "q4": 8, "fold": 2},
         runs_processes=True,
     ),
     "pathway": Peer(
