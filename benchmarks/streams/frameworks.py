@@ -273,16 +273,7 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
         Script("quix_program.py", (QUIX_STREAMS,)),
         # Its interval join looks only back in time, and misses a bid that arrives before its auction.
         tuple(job for job in QUERIES if job != "q4"),
-        event_divisors={
-            "q1": 8,
-            "q2": 3,
-            "q5": 32,
-            "q7": 32,
-            "q11": 32,
-            "q17": 16,
-            "fold": 8,
-            "frames": 16,
-        },
+        event_divisors={"q1": 4, "q5": 16, "q7": 16, "q11": 16, "q17": 8, "fold": 4, "frames": 8},
         updates_windows=True,
         runs_processes=True,
     ),
