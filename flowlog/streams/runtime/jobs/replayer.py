@@ -27,7 +27,7 @@ from flowlog.streams.topology.analysis.deletes import DELETE_HEADER
 from flowlog.streams.topology.code.switched_off import PartialFuser
 from flowlog.streams.topology.graph.names import is_outbox_topic, name_and_version, replay_topic
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.graph.walks import reaches
+from flowlog.streams.topology.graph.walks import reaches, steps_from
 from flowlog.streams.topology.operator_chain import OperatorChain
 from flowlog.streams.topology.topology import Source, Topology
 from flowlog.streams.topology.upkeep.backfill import steps_left_out
@@ -337,11 +337,13 @@ class Replayer:
         What happens after an async call, or in another task, is not known yet.
         """
         behind_ms = self._pipeline.time.stream_time_ms - time_ms
+        writers = (written.node for written in self._sub_topology.writes)
+        in_later_tasks = steps_from(
+            *(child for writer in writers if reaches(step, writer) for child in writer.children)
+        )
+        graces_ms = (node.time.lateness_ms for node in in_later_tasks)
         is_at_risk = any(
-            written.grace_ms is not None
-            and behind_ms > written.grace_ms
-            and reaches(step, written.node)
-            for written in self._sub_topology.writes
+            grace_ms is not None and behind_ms > grace_ms for grace_ms in graces_ms
         ) or (
             self._pipeline.lifecycle.state.is_waiting
             and any(

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import datetime
 from unittest.mock import Mock
 
 import pytest
@@ -376,3 +377,36 @@ def test_an_early_letter_is_not_replayed_by_a_later_version(start, caplog):
     replayer = start(app, FIRST, versions=Versions(live=2)).task.holds.of(ReplayHold).replayer
     assert replayer.run(early(make_letter()), 0, 0) == "refused"
     assert "which version" in caplog.text
+
+
+@pytest.mark.parametrize("changes_of_key", [1, 2])
+@pytest.mark.parametrize(
+    ("now", "note"), [("09:15", ""), ("12:00", "it may be late for the windows of later steps")]
+)
+def test_a_replay_warns_of_the_windows_in_later_tasks(changes_of_key, now, note):
+    app = fl.App("app", on_error=fl.dlq())
+    numbers = app.topic("in", value=int)
+    refused = {9}
+
+    @app.stream(numbers)
+    def checked(number: int) -> int:
+        if number in refused:
+            raise ValueError(number)
+        return number
+
+    @app.join(checked, app.table("names", value=str), on=lambda number: "one", how="left")
+    def named(number: int, name: str | None) -> int:
+        return number
+
+    source = checked if changes_of_key == 1 else named
+    source.by(lambda _: "all", name="all").count(
+        name="hours", window=fl.tumbling("1h", grace="10m")
+    )
+    with app.test(partitions=1) as t:
+        for number, time in (9, "09:10"), (1, now):
+            t.send(
+                numbers, number, key="k", timestamp=datetime.fromisoformat(f"2025-12-31T{time}Z")
+            )
+        refused.clear()
+        [outcome] = t.replay(*t.dead_letters())
+    assert (outcome.state, outcome.note) == ("replayed", note)
