@@ -55,7 +55,7 @@ def upgrade(deployment):
         guide.says("Then restart each `flowlog console` with the new release.")
         deployment.restart_console()
         checks.check_orders(deployment)
-        guide.says("Upgrade the brokers first, then the workers.")
+        guide.says("then the brokers, then the workers.")
         deployment.restart_worker()
 
 

@@ -59,7 +59,11 @@ def test_no_command_is_decided_twice(release, way, tmp_path):
         with worker(TREE, PROGRAM, new.bootstrap, folder, {}) as running:
             running.wait_until(lambda: running.rows("turnover"), {"ada": 130, "fees": 2})
             # The second round repeats each command, with the client of the release.
-            for client in TREE, release:
+            # A reset begins the newest format at once, which that client refuses to read.
+            if way == "reset":
+                with pytest.raises(AssertionError, match="has format 10"):
+                    execute(release, new, "a=100", "b=-500")
+            for client in TREE, TREE if way == "reset" else release:
                 found = execute(client, new, "d=1000", "a=100", "b=-500")
                 assert found == [[3, 1, None], [100, -30, 1000], 1070]
             running.wait_until(lambda: running.rows("turnover"), {"ada": 1130, "fees": 3})
