@@ -3,6 +3,7 @@
 Programs cannot rely on those names. A failed assertion, or an error inside flowlog, still fails.
 """
 
+import logging
 import re
 import sys
 from importlib import import_module
@@ -36,6 +37,11 @@ for old, new in MOVED.items():
 
 watermarks = sys.modules["flowlog.streams.progress.marks"]
 watermarks.read_mark = watermarks.read_watermark
+
+# Some tests assert an empty log, and give durations as small numbers, of which releases did not warn.
+logging.getLogger("flowlog.streams").addFilter(
+    lambda record: "the duration %d" not in str(record.msg)
+)
 
 
 def guard_imports(path):

@@ -7,6 +7,7 @@ import sys
 import time
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
@@ -113,6 +114,8 @@ class ReleaseWorker:
         try:
             return {row["key"]: row["value"] for row in self.get(f"tables/{table}")["entries"]}
         except OSError as error:
+            if isinstance(error, HTTPError):
+                error.close()  # It holds the response.
             return str(error)
 
     def wait_until(self, get, wanted=True):

@@ -37,6 +37,7 @@ _RETRIES_WITH_STATE = {
 }
 _SEND_TO_TABLE = {"test_a_client_that_sends_to_a_table_is_pointed": "asserts a refusal"}
 _PATCHES_SUMS = {"test_a_sum_of_rows_does_not_lose_small_floats": "patches an internal function"}
+_UNIT_ADVICE = {"test_another_unit_is_an_error_that_names_it": "runs the words of an error"}
 OUTDATED_TESTS = {
     "f987fd9": {
         "test_a_topic_is_a_table_of_its_latest_values": "asserts that there is no changelog",
@@ -54,11 +55,13 @@ OUTDATED_TESTS = {
         "test_a_computed_table_has_no_history": "asserts a refusal",
     },
     "02b56778": {
+        **_UNIT_ADVICE,
         "test_a_computed_table_has_no_history": "asserts a refusal",
         **_REWORDED,
         **_RETRIES_WITH_STATE,
     },
     "2c315a43": {
+        **_UNIT_ADVICE,
         **_SEND_TO_TABLE,
         **_RETRIES_WITH_STATE,
         **_REWORDED,
@@ -66,6 +69,7 @@ OUTDATED_TESTS = {
         **_PATCHES_SUMS,
     },
     "c0eaebdb": {
+        **_UNIT_ADVICE,
         **_SEND_TO_TABLE,
         **_RETRIES_WITH_STATE,
         **_REWORDED,
@@ -74,8 +78,8 @@ OUTDATED_TESTS = {
         "test_a_list_is_not_read_from_its_start_again": "asserts the size of an internal cache",
         "(test_mistakes_are_refused_at_the_declaration and takes and fl.agg)": "asserts a refusal",
     },
-    "591d001a": _RETRIES_WITH_STATE | _SEND_TO_TABLE | _PATCHES_SUMS,
-    "ebe4f5be": _SEND_TO_TABLE | _PATCHES_SUMS,
+    "591d001a": _RETRIES_WITH_STATE | _SEND_TO_TABLE | _PATCHES_SUMS | _UNIT_ADVICE,
+    "ebe4f5be": _SEND_TO_TABLE | _PATCHES_SUMS | _UNIT_ADVICE,
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
 
@@ -161,6 +165,7 @@ def run_tests_of(commit, tmp_path, *patterns):
         *(sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider"),
         *("-p", "moved_internals", "-rfs", *["--hypothesis-profile=fixed"] * (commit != FIRST)),
         *("-W", "ignore::DeprecationWarning", "-W", "ignore::FutureWarning"),
+        *("-W", "ignore:It looks like `register_random`"),  # As in tests/conftest.py.
         *("-k", " and ".join(f"not {name}" for name in OUTDATED_TESTS.get(commit, ()))),
         *files,
         cwd=copy,
