@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from contextlib import closing
+from itertools import compress
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -112,3 +113,15 @@ def results(folder: Path, http: str) -> dict[str, object]:
         names = ", ".join(column[0] for column in found["columns"])
         found["sink"] = sorted(database.execute(f"select {names} from revenue"))
     return found
+
+
+def without_emptied_columns(found: dict, wanted: list[tuple]) -> dict:
+    """The results without the columns of removed fields, which the sink empties but never drops."""
+    is_kept = [
+        column in wanted or any(row[index] is not None for row in found["sink"])
+        for index, column in enumerate(found["columns"])
+    ]
+    return found | {
+        "columns": list(compress(found["columns"], is_kept)),
+        "sink": [tuple(compress(row, is_kept)) for row in found["sink"]],
+    }

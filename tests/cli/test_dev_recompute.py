@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.dev_edits import EDITS, FOLD, edit, results, write_tutorial
+from tests.cli.dev_edits import EDITS, FOLD, edit, results, without_emptied_columns, write_tutorial
 from tests.cli.test_dev_process import WAIT_S, Dev, accepts, wait_until
 from tests.cli.test_dev_process import dev as dev
 from tests.process import Process
@@ -102,7 +102,8 @@ def test_after_each_of_twenty_edits_tables_and_sink_equal_those_of_a_fresh_run(c
         else:
             cafe.dev.wait_line(RECOMPUTED)
             after = cafe.results()
-        assert after == cafe.of_fresh_run(), name
+        fresh = cafe.of_fresh_run()
+        assert without_emptied_columns(after, fresh["columns"]) == fresh, name
         assert after["sink"], name
         assert (after == before) == (name in ("a comment", "call another module")), name
         before = after
