@@ -374,10 +374,10 @@ def test_jobs_publish_only_true_totals_in_bounded_commits_when_a_change_meets_ma
     monkeypatch.setattr(due_results, "DEFERRED_ROWS_MAX", 0)
     sizes, flush = [], Pipeline._add_flushed
 
-    def measuring(pipeline, name, flushed, *arguments):
-        if name.startswith("paid"):
+    def measuring(pipeline, stage, flushed, *arguments):
+        if stage.node.name.startswith("paid"):
             sizes.append(len(flushed.changes))
-        flush(pipeline, name, flushed, *arguments)
+        flush(pipeline, stage, flushed, *arguments)
 
     app, _ = with_rates()
     with app.test(partitions=2) as t:
