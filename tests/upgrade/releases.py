@@ -106,16 +106,18 @@ class ReleaseWorker:
         return self.process.log
 
     def get(self, path):
-        with urlopen(f"http://{self.http}/v1/{path}", timeout=WAIT_S) as response:
-            return json.load(response)
+        try:
+            with urlopen(f"http://{self.http}/v1/{path}", timeout=WAIT_S) as response:
+                return json.load(response)
+        except HTTPError as error:
+            error.close()  # It holds the response.
+            raise
 
     def rows(self, table):
         """The table's values by key, or the reason why the worker does not serve them yet."""
         try:
             return {row["key"]: row["value"] for row in self.get(f"tables/{table}")["entries"]}
         except OSError as error:
-            if isinstance(error, HTTPError):
-                error.close()  # It holds the response.
             return str(error)
 
     def wait_until(self, get, wanted=True):
