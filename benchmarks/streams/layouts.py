@@ -2,7 +2,7 @@
 
 It runs one operator on RocksDB, without a broker, and measures after the state has reached its size.
 "Live" commits after every 10 events, and "backlog" after every 5,000. The bytes are the keys and values in
-the changelog. With `--old`, the operators keep to the layouts of 0.2.0.
+the changelog.
 """
 
 from __future__ import annotations
@@ -125,9 +125,8 @@ SETUPS: Final[dict[str, Callable[[int], Setup]]] = {
 class Run:
     """Feeds an operator, and commits as a task does."""
 
-    def __init__(self, setup: Setup, store: Store, *, is_old: bool) -> None:
+    def __init__(self, setup: Setup, store: Store) -> None:
         self._store, self._operator = store, setup.build(store)
-        self._operator.may_use_new_layout = not is_old
         self._form = SessionLog(setup.session_ms, store) if setup.session_ms else None
         self._events: Iterator[Row] = (
             (b"key-%d" % (n % setup.key_count), Click(n % 700), ms, None, ms)
@@ -150,7 +149,7 @@ class Run:
                 operator.take_due(BATCH_EVENTS)
         flushed = operator.flush()
         if self._form is not None:
-            self._form.write(flushed, now_ms, is_allowed=operator.may_use_new_layout, step_rows=1)
+            self._form.write(flushed, now_ms)
         self._store.write(flushed.changes, StorePosition(0, now_ms))
         operator.written(now_ms)
         cpu_us, log = (time.process_time() - started_s) * 1e6, flushed.changelog
@@ -158,14 +157,14 @@ class Run:
         return Cost(cpu_us, size_bytes, len(log), sum(value is None for _, value, _ in log))
 
 
-def measure(setups: list[Setup], arrival: str, *, is_old: bool, commit_count: int) -> list[Cost]:
+def measure(setups: list[Setup], arrival: str, *, commit_count: int) -> list[Cost]:
     """The setups commit in turn, so that a busy machine slows all of them alike."""
     counts = [one.live_events if arrival == "live" else BACKLOG_EVENTS for one in setups]
     total = max(MEASURED_EVENTS[arrival], setups[-1].warm_count // 2)
     with ExitStack() as stack:
         folders = [Path(stack.enter_context(TemporaryDirectory())) for _ in setups]
         stores = [stack.enter_context(closing(RocksStore(folder))) for folder in folders]
-        runs = [Run(*one, is_old=is_old) for one in zip(setups, stores, strict=True)]
+        runs = [Run(*one) for one in zip(setups, stores, strict=True)]
         for run, setup in zip(runs, setups, strict=True):
             for _ in range(10):
                 run.commit(setup.warm_count // 10)
@@ -181,7 +180,6 @@ def measure(setups: list[Setup], arrival: str, *, is_old: bool, commit_count: in
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--old", action="store_true")
     parser.add_argument("--only", default="", help="the start of a row's name")
     parser.add_argument("--commits", type=int, default=0, help="measure only so many")
     options = parser.parse_args()
@@ -191,7 +189,7 @@ def main() -> None:
     for name, setup in SETUPS.items():
         for arrival in MEASURED_EVENTS if name.startswith(options.only) else ():
             setups = [setup(1), setup(10)]
-            one, ten = measure(setups, arrival, is_old=options.old, commit_count=options.commits)
+            one, ten = measure(setups, arrival, commit_count=options.commits)
             print(
                 f"| {name}, {arrival} | {one.cpu_us:.1f}, {ten.cpu_us:.1f} µs"
                 f" | {ten.cpu_us / one.cpu_us:.2f} | {one.size_bytes:.3g}, {ten.size_bytes:.3g}"

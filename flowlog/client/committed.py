@@ -23,9 +23,15 @@ Commits = Mapping[Partition, OffsetEntry]
 
 
 def committed_entries(
-    cluster: Cluster, group_id: str, parts: Collection[TopicPart] | None = None
+    cluster: Cluster,
+    group_id: str,
+    parts: Collection[TopicPart] | None = None,
+    *,
+    is_stable: bool = False,
 ) -> list[OffsetEntry]:
     """The group's commits for these partitions, or for all that exist.
+
+    `is_stable`: wait for the open transactions that hold one of them.
 
     Raises:
         ClientError: the request timed out or was refused.
@@ -36,7 +42,7 @@ def committed_entries(
     if not parts:
         return []
     target = CoordinatorOf(GROUP, group_id)
-    request = offsets_request(group_id, parts)
+    request = offsets_request(group_id, parts, is_stable=is_stable)
     action = f"read the offsets of group {group_id!r}"
     needs = Permission("Describe", "group", group_id), Permission("Describe", "topic")
     response = cluster.wire.ask(target, request, (1, 7), action, *needs)

@@ -1,6 +1,14 @@
 """The numbered steps that convert what earlier releases have stored into today's forms.
 
-A module's name says what it converts, and its number gives the order. A step works on plain data, and gets
-what it needs as arguments. It imports nothing of the broker or the stream processor, so it stays the same
-when they change. It may be killed at any point, and run again.
+A step's name says what it converts, and its number gives the order. It may be killed at any point, and run
+again. It finds out from the data whether it is due, so it also runs after a restore.
+
+    steps       convert                             run by
+    app_NN      an app's topics and commits         `apps`, in the first worker to start
+    commit_NN   the metadata of one task's commit   `commits`, whenever an earlier one is read
+    sink_NN     the metadata of one sink's commit   `commits`, likewise
+    store_NN    a worker's local store              `stores`, when it is opened
+
+A step spells out the forms that it reads and writes, and imports no code of the broker or the stream processor.
+So it stays the same when they change.
 """

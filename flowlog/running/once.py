@@ -218,7 +218,6 @@ class Run:
             self._app,
             admin.settings,
             replace(own, http=None),
-            is_alone=self._cluster is None,
             backlog=following.backlog if following else None,
         )
         self._results.follow(worker)

@@ -52,7 +52,6 @@ def new_worker(
     settings: ClientSettings,
     own: WorkerSettings,
     *,
-    is_alone: bool = False,
     backlog: Backlog | None = None,
 ) -> Worker:
     """A worker with resolved settings. In a data folder, it leaves its tables readable for commands."""
@@ -70,7 +69,6 @@ def new_worker(
         access=settings.http.without_login(),
         transport=own.transport,
         open_pages=open_console,
-        is_alone=is_alone,
         backlog=backlog,
     )
     if own.state_dir is not None and (folder := DataFolder.around(Path(own.state_dir))):

@@ -37,7 +37,7 @@ MEANINGS: Final[Mapping[str, str]] = {
     "offsets": "another program has set the offsets, so records may be skipped or repeated",
     "results": "results are older than their topic's retention, so the broker may delete them",
     "source": "a source has lost a file or a session, which may have had unread records",
-    "sums": "a sum that an earlier release made NaN stays NaN until its table is rebuilt",
+    "sums": "a sum whose state lacks its finite part stays NaN until its table is rebuilt",
     "target": "a sink's target was rolled back, and lacks rows",
 }
 

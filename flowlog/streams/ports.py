@@ -76,7 +76,7 @@ class GroupTerms:
     tables: topics in which only a task's own commit counts, whatever offset a tool has set.
     from_start: topics for which `auto.offset.reset` does not count.
     connector_id: the client id, if it is a connector's member. Such a group has the classic protocol
-        and the assignor `roundrobin`, as in earlier releases.
+        and the assignor `roundrobin`.
     from_the_end: the topic of the views' task, if there is one. The assignor `range` would give it to
         the first member, which has the most other tasks.
     unhurried: topics that a consumer may fetch less often, because no command waits for them. These are
@@ -442,9 +442,9 @@ class Admin(LogAccess, Protocol):
         return () if detail is None else detail.members
 
     def commits(
-        self, group: str, parts: Collection[TopicPart] | None = None
+        self, group: str, parts: Collection[TopicPart] | None = None, *, is_stable: bool = False
     ) -> Sequence[Committed]:
-        """A group's offsets; by default all."""
+        """A group's offsets; by default all. `is_stable`: fail while an open transaction holds one."""
 
     def positions(self, group: str) -> dict[TopicPart, TaskPosition]:
         """What an app's tasks have committed."""

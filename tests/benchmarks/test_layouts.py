@@ -9,5 +9,5 @@ from benchmarks.streams.layouts import SETUPS, measure
 @pytest.mark.parametrize("name", SETUPS)
 def test_ten_times_the_rows_or_hops_write_at_most_twice_the_bytes(name: str) -> None:
     setups = [SETUPS[name](1), SETUPS[name](10)]
-    one, ten = measure(setups, "live", is_old=False, commit_count=20)
+    one, ten = measure(setups, "live", commit_count=20)
     assert 0 < ten.size_bytes <= 2 * one.size_bytes

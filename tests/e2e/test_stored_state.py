@@ -23,7 +23,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.watches.app_topics import AppTopics
-from flowlog.streams.formats import NEWEST_FORMAT
+from flowlog.streams.formats import FORMAT
 from flowlog.streams.topology.graph.names import definition_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.transport import KafkaTransport
@@ -274,7 +274,7 @@ def test_a_store_that_a_query_finds_damaged_is_restored(shop, caplog):
 
 def test_commits_of_a_later_release_are_refused_and_kept(shop):
     shop.source.count(name="seen")
-    newer = json.dumps({"flowlog": NEWEST_FORMAT + 1, "t": "changed"})
+    newer = json.dumps({"flowlog": FORMAT + 1, "t": "changed"})
     alter_offsets(shop.cluster, shop.name, {shop.input: 0}, {shop.input: newer})
     assert shop.refusal().code == "NEWER_FORMAT"
     assert [entry.metadata for entry in committed_entries(shop.cluster, shop.name)] == [newer]

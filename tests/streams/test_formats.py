@@ -1,4 +1,4 @@
-"""Stored data says which format it has: an earlier one is read, and a later one is refused."""
+"""Stored data says which format it has: a later one is refused, and keys keep their spelling."""
 
 import json
 from datetime import date
@@ -9,33 +9,26 @@ import msgspec
 import pytest
 
 import flowlog as fl
-from flowlog.streams.formats import NEWEST_FORMAT, NewerFormatError
+from flowlog.streams.formats import FORMAT, NewerFormatError
 from flowlog.streams.progress.watermarks import pack_watermark, read_watermark
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.stored.changelog import decode_inputs
-from flowlog.streams.stored.positions import TaskPosition, decode_position
+from flowlog.streams.stored.positions import decode_position
 
 ID = UUID(int=7)
-
-
-def test_commits_of_both_released_formats_are_read():
-    first = decode_position('{"t":9,"c":{"seen":4},"m":"","h":"host:1"}')
-    assert first == TaskPosition(9, stores=("seen",), owner="host:1", format=1)
-    assert decode_position('{"t":9,"c":{},"m":"","h":""}').format == 1
-    assert decode_position('{"t":9,"c":{"seen":["x"]},"m":"a","h":"b"}').format == 2
 
 
 @pytest.mark.parametrize(
     ("read", "data"),
     [
-        (decode_position, json.dumps({"flowlog": NEWEST_FORMAT + 1, "t": []})),
+        (decode_position, json.dumps({"flowlog": FORMAT + 1, "t": []})),
         (decode_inputs, msgspec.msgpack.encode([3, {}])),
         (read_watermark, pack_watermark(0, 0, 16) + b"more"),
     ],
 )
 def test_a_later_format_is_refused(read, data):
-    with pytest.raises(NewerFormatError, match=rf"has format (3|{NEWEST_FORMAT + 1}),"):
+    with pytest.raises(NewerFormatError, match=rf"has format (3|{FORMAT + 1}),"):
         read(data)
 
 

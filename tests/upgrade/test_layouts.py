@@ -3,10 +3,11 @@
 import runpy
 from pathlib import Path
 
+from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
+
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed
 from tests.upgrade.releases import (

@@ -27,7 +27,7 @@ def app_with_tables(**options):
 
 def flaws(app, topology=None):
     code = NewCode(app.topology(), app.processing != "at_least_once")
-    found = unasked_flaws(topology or app.topology(), code, has_format=True)
+    found = unasked_flaws(topology or app.topology(), code)
     return {view.name: (view.reason, view.hint) for view in found}
 
 

@@ -67,7 +67,6 @@ from flowlog.streams.transports.direct.transport import admin_of
 
 from .accept import accept_command
 from .diff import diff_command
-from .finish_upgrade import finish_upgrade_command
 from .forget import forget_command
 from .plan import plan_command
 from .planned import carry_out, plan_options, state_dir_option
@@ -111,7 +110,6 @@ def command() -> None:
 command.add_command(plan_command)
 command.add_command(accept_command)
 command.add_command(forget_command)
-command.add_command(finish_upgrade_command)
 command.add_command(rebuild_command)
 command.add_command(diff_command)
 command.add_command(promote_command)

@@ -120,7 +120,7 @@ def _run_one(app: str, own: WorkerSettings) -> int:
     from flowlog.running.workers import new_worker
 
     backlog = following.backlog if following else None
-    worker = new_worker(loaded, settings, own, is_alone=is_under_dev, backlog=backlog)
+    worker = new_worker(loaded, settings, own, backlog=backlog)
     try:
         with stop_event() as stop, following.beside(worker) if following else nullcontext():
             worker.run(stop)

@@ -6,6 +6,8 @@ from typing import Final, Literal
 
 import msgspec
 
+from flowlog.streams.formats import MEMBER_SUFFIX
+
 State = Literal["standby", "running", "retrying", "finished", "failed"]
 
 STALLED_S: Final = 60.0
@@ -56,12 +58,12 @@ def member_client_id(app: str, address: str) -> str:
 
     By it, tools find a worker that has no tasks, and so no commits.
     """
-    return f"flowlog@{app}@{address}"
+    return f"flowlog@{app}@{address}{MEMBER_SUFFIX}"
 
 
 def worker_of(client_id: str) -> tuple[str, str] | None:
     """The app and the address in a `member_client_id`."""
     match client_id.split("@"):
-        case "flowlog", app, address:
+        case "flowlog", app, address, *_:
             return app, address
     return None

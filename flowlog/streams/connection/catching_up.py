@@ -326,11 +326,7 @@ class CatchUp:
         if not any(map(has_scans, topology.sub_topologies)):
             return ""
         positions = self._view.positions(topology.app)
-        named = {
-            position.definition
-            for position in positions.values()
-            if isinstance(position.definition, str)
-        }
+        named = {position.definition for position in positions.values()}
         if named != self._definition_ids:
             self._definitions = read_definitions(self._view, topology.app)
             self._definition_ids = named

@@ -66,7 +66,7 @@ class LoopWatch:
         before = self._passed
         self._passed = dict(passed)
         has_input = self._has_input_grown()
-        if before is None or not self._workers_pass_origins():
+        if before is None:
             return False
         origins = set()
         topics = self._watched if has_input or self._round_count else set()
@@ -115,14 +115,6 @@ class LoopWatch:
             for position in self._admin.positions(topology.app).values():
                 grown.difference_update(position.own_inputs)
         return bool(grown)
-
-    def _workers_pass_origins(self) -> bool:
-        """Whether all workers note the origins of commands.
-
-        With workers up to 0.4.0, the commands of steps look like those from outside.
-        """
-        positions = self._admin.positions(self._topology.app).items()
-        return all(task.passes_origins for (topic, _), task in positions if topic in self._commands)
 
     def _is_command_from_outside(self, record: ReceivedRecord) -> bool:
         names = {name for name, _ in record.headers}

@@ -62,7 +62,7 @@ def own_settings(topology: Topology) -> dict[str, dict[str, str]]:
 
 
 def correct_settings(admin: Admin, topology: Topology) -> None:
-    """Correct the topics that an earlier release or somebody else has created.
+    """Correct the topics that were created without these settings.
 
     A worker that may not alter a topic starts anyway, and warns if records are at risk.
     """

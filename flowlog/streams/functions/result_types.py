@@ -1,7 +1,7 @@
 """Chooses the type of a function's results: from its annotation, or else from a call with a probe.
 
-Releases up to 0.5.0 did not read annotations that need an import under `if TYPE_CHECKING:`, and stored
-the results as the inferred type. So such an annotation counts only where it keeps the stored bytes.
+An annotation that needs an import under `if TYPE_CHECKING:` counts only where it gives the same bytes as the
+inferred type, because stored results may have those.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ def selected_key_type(key_of: Callable[[Any], Any], values: Serde[Any] | None) -
         return annotated
     inferred = UNSET if values is None else key_type_of(key_of, values.type)
     declared = _format(key_serde_for, annotated)
-    earlier = _format(key_serde_for, inferred)
-    return annotated if declared is not None and earlier in (None, declared) else inferred
+    probed = _format(key_serde_for, inferred)
+    return annotated if declared is not None and probed in (None, declared) else inferred
 
 
 def mapped_serde(read: Function, values: Serde[Any] | None) -> Serde[Any] | None:
@@ -39,8 +39,8 @@ def mapped_serde(read: Function, values: Serde[Any] | None) -> Serde[Any] | None
     is_new = is_result_for_type_checkers(read.call)
     inferred = key_type_of(read.call, values.type) if values and is_new else UNSET
     declared = _format(serde_for, read.result_type)
-    earlier = _format(serde_for, inferred)
-    if declared is None or not (earlier in (None, declared) or {earlier, declared} <= _JSON_VALUES):
+    probed = _format(serde_for, inferred)
+    if declared is None or not (probed in (None, declared) or {probed, declared} <= _JSON_VALUES):
         return None
     return replace(serde_for(read.result_type), is_unchecked=True)
 

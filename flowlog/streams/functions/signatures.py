@@ -89,8 +89,8 @@ class Function:
     result_type: of one value, without None and Tombstone; UNSET without an annotation.
     key_type: of the keys it sets by `fl.Rec[K, V]`; UNSET if it sets none.
     returns_nothing: it has no `return` with a value, and does not say that this is meant.
-    may_be_ignored: its annotations need names that only type checkers import. Releases up to 0.5.0
-        read none of them, so they must not be the reason for a refusal, or for other stored bytes.
+    may_be_ignored: its annotations need names that only type checkers import.
+        They are never the reason for a refusal, or for other stored bytes; see `result_types`.
     """
 
     call: Callable[..., Any]

@@ -54,10 +54,6 @@ class Operator:
         commits in between, and does not call `advance` until it is None again."""
         self.is_expiring = False
         """Whether it has deleted only some of its expired rows, so that a commit is due."""
-        self.may_use_new_layout = False
-        """Whether it may store rows of `LAYOUT_FORMAT`; if not, it converts them. The task sets it."""
-        self.may_use_packed_format = False
-        """Whether it may store rows of `PACKED_FORMAT`. The task sets it."""
         self.releases_updates = False
         """Whether all that `emit=fl.every(...)` holds back is due at once. The task sets it."""
         self.is_held = False
@@ -134,11 +130,6 @@ class Operator:
         If it returns False, the task deletes the rows and builds a new operator. That will not do
         for an operator that other steps refer to.
         """
-        return False
-
-    @property
-    def has_new_layout(self) -> bool:
-        """Whether its store has rows of `LAYOUT_FORMAT`, once the last flush is written."""
         return False
 
     def cached_count(self) -> int | None:

@@ -16,14 +16,12 @@ A watermark is a record without a key, which each writer sends to every partitio
 
     writer, uint32 | its stream time in ms, int64 | format, 4 bits | state, 4 bits
 
-The format counts from `UNNUMBERED`. The watermark's timestamp is the time up to which the writer has
+The format counts from `STATE_FORMAT`. The watermark's timestamp is the time up to which the writer has
 processed its input.
 
 A *joint watermark* is that of the slowest of several writers in the same state. A header names them all:
 
     the stream time of the fastest, int64 | a bit for each writer, from the last byte's lowest
-
-A release that ignores the header waits for the others, so it never gets ahead of them.
 
 Where readers sort the records, a signature after each value names the writer. A header would work
 too, but costs more than all the other handling of the record.
@@ -38,14 +36,14 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from flowlog.streams.formats import UNNUMBERED, check_format
+from flowlog.streams.formats import STATE_FORMAT, check_format
 from flowlog.streams.records import Headers
 
 EVERYTHING: Final = 2**62
 """Later than any record: a writer has sent all there is."""
 
 BUSY: Final = 0
-"""The writer's input is not silent. The states 2 and 4 of earlier releases mean the same."""
+"""The writer's input is not silent. Any state that is not listed here means the same."""
 IDLE: Final = 1
 """Its input is silent, so it is not waited for."""
 HOLDING: Final = 3
@@ -80,7 +78,7 @@ pack_watermark = _WATERMARK.pack
 def read_watermark(watermark: bytes) -> tuple[int, int, int]:
     """Decode a watermark's value into writer, time and state. Raises NewerFormatError."""
     if newer := watermark[12] >> 4:
-        check_format(UNNUMBERED + newer, "a watermark in a repartition topic")
+        check_format(STATE_FORMAT + newer, "a watermark in a repartition topic")
     return _WATERMARK.unpack(watermark)
 
 

@@ -49,7 +49,6 @@ from .intake import Intake
 from .session_context import SessionContext
 from .step_runner import StepRunner
 from .watchdog import BatchEndedError
-from .watermark_readers import WatermarkReaders
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -74,7 +73,6 @@ class Committer:
         """Called when the group has accepted offsets, so the tasks were this worker's at that time."""
         self.last_commit_s = -inf
         self.has_new_tasks = False
-        self.watermark_readers = WatermarkReaders(context)
         self._context = context
         self._tasks = tasks
         self._intake = intake
@@ -143,7 +141,8 @@ class Committer:
         give_up = self._patience(started_s, is_releasing=bool(released))
         self._check.maybe_check(self._tasks.running.values(), give_up)
         watermarks = JointWatermarks()
-        joint = watermarks if self.watermark_readers.take_joint_watermarks else None
+        # The switch of a rebuild waits until no task repeats a watermark.
+        joint = None if context.guard.drain_request else watermarks
         tasks = [
             task
             for task in tasks
@@ -264,8 +263,7 @@ class Committer:
         context = self._context
         producer = "" if is_released else context.output.transactional_id
         member = "" if is_released else context.input.member_id()
-        position = task.position(owner=self.address, producer=producer, member=member)
-        return self._context.formats.stamp(position, task.committed_position)
+        return task.position(owner=self.address, producer=producer, member=member)
 
     def _offsets(self, positions: Mapping[Task, TaskPosition]) -> list[Committed]:
         topics = self._context.topics

@@ -20,7 +20,6 @@ from flowlog.streams.control.planning.flawed_views import FlawedView, NewCode, u
 from flowlog.streams.control.startup.outboxes import placed_with_outboxes
 from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import StateError
-from flowlog.streams.formats import TRANSACTIONS_FORMAT
 from flowlog.streams.ports import Clock, GroupTerms, Transport
 from flowlog.streams.progress.timing import TIMING, Timing
 from flowlog.streams.runnable import RunnableApp
@@ -48,7 +47,6 @@ from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.topology.topology import Topology
 
 from .committer import Committer
-from .format_gate import FormatGate
 from .intake import Intake
 from .membership import Membership
 from .pacing import LivePacing, LockstepPacing, Pacing
@@ -74,7 +72,6 @@ class SessionOptions:
     is_lockstep: see `LockstepPacing`. Its tasks take one record in each turn, and wait for none
         in flight.
     timing: its `wait_s` applies unless the app has a `wait`.
-    is_alone: no worker of an earlier release can use its cluster; see `FormatGate`.
     connectors: None in tests that stand in for the app's sources and sinks.
     on_topology: gets the topology as it runs on this cluster, before any store is opened.
     """
@@ -85,7 +82,6 @@ class SessionOptions:
     keeps_standbys: bool = False
     counters: Counters = field(default_factory=Counters)
     is_lockstep: bool = False
-    is_alone: bool = False
     open_calls: Callable[[Clock], CallPool] = CallPool
     connectors: Connectors | None = None
     warm_up_records: int = WARM_UP_RECORDS
@@ -156,7 +152,7 @@ class Session:
             self.global_rows = GlobalRows(self.topology.global_tables)
             self._start_tasks(stack, transport, options)
             code = NewCode(app.topology(), is_exactly_once=app.processing != "at_least_once")
-            self._flaws_of = cache(partial(unasked_flaws, self.topology, code))
+            self._find_flaws = cache(partial(unasked_flaws, self.topology, code))
             is_run = options.connectors is not None and options.connectors.run_once
             if self.context.guard.role.is_live and not (options.is_lockstep or is_run):
                 self._warn_of_flawed_views()
@@ -204,8 +200,7 @@ class Session:
 
     def flawed_views(self) -> Sequence[FlawedView]:
         """The views that may show false rows, although they have not asked for that. For any thread."""
-        has_begun = self.context.formats.has_begun(TRANSACTIONS_FORMAT)
-        return self._flaws_of(has_format=has_begun or self._connectors is None)
+        return self._find_flaws()
 
     def _warn_of_flawed_views(self) -> None:
         for view in self.flawed_views():
@@ -396,9 +391,6 @@ def _connect(
         admin=admin,
         quick_admin=quick_admin,
         guard=guard,
-        formats=FormatGate(
-            quick_admin, topics.topology, guard.finished_upgrade_ms, is_alone=options.is_alone
-        ),
         matches=matches,
         topics=topics,
         output=output,

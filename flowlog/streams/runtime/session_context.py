@@ -10,7 +10,6 @@ from flowlog.streams.control.logs.matches import MatchWatch
 from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.ports import Admin, Clock, GroupInput, Output
 
-from .format_gate import FormatGate
 from .version_guard import VersionGuard
 
 
@@ -23,7 +22,6 @@ class SessionContext:
     is_making_way: whether it is cut off, and leaves without a last commit; see `ReachWatch`.
     quick_admin: like `admin`, with a short timeout.
     guard: restricts what this version of the app reads and writes, as while it is being rebuilt.
-    formats: says which data formats the worker may write during a rolling upgrade.
     matches: notices when other topics match the app's patterns.
     topics: prepares, watches and trims the app's topics.
     output, input: the producer, and the group's consumer.
@@ -36,7 +34,6 @@ class SessionContext:
     admin: Admin
     quick_admin: Admin
     guard: VersionGuard
-    formats: FormatGate
     matches: MatchWatch
     topics: AppTopics
     output: Output

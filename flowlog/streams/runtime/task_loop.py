@@ -195,9 +195,6 @@ class TaskLoop:
             for task in tasks:
                 # Records that are not committed could cancel the timers.
                 task.wall_timers.may_be_due = False
-        if not self.pacing.in_lockstep:
-            self._committer.watermark_readers.maybe_check(tasks, now_s)
-            self._context.formats.announce(tasks)
         if not self._is_lingering:
             self._intake.ask_leaders(self._clock.monotonic_s())
 

@@ -196,8 +196,6 @@ class VersionGuard:
         """The followed partitions that were silent for the live version at that offset."""
         self._stop_offsets: dict[TopicPart, int] = {}
         """Where the live version stops reading, once it is asked to finish."""
-        self._live_releases = True
-        """False if the live version runs b95a1ce7, which keeps its updates: this one must, too."""
         self._next_follow_s = 0.0
         self._follower: Admin | None = None
 
@@ -217,10 +215,6 @@ class VersionGuard:
     def last_erasure(self) -> int:
         """See `Versions.erasure`."""
         return self._log.last_erasure
-
-    def finished_upgrade_ms(self) -> int:
-        """See `Versions`."""
-        return self._log.finished_upgrade_ms
 
     def restrict(self, topology: Topology, kept: KeptResults | None = None) -> Topology:
         """The topology that the session runs. Call it once, after `check`."""
@@ -416,7 +410,7 @@ class VersionGuard:
 
         Which updates wait depends on batches and commits, so two versions agree only if none does.
         """
-        return bool(self._role.drain_request) and (self._role.is_live or self._live_releases)
+        return bool(self._role.drain_request)
 
     def limit(self, part: TopicPart) -> int | None:
         """The first offset to hold back; None if there is no limit. Starts following the partition."""
@@ -453,7 +447,6 @@ class VersionGuard:
                 self._live_positions[part] = position
             if position is not None and part in parts:
                 self._limits[part] = entry.offset
-                self._live_releases &= isinstance(position.definition, str)
                 is_silent = position.is_idle or entry.topic in position.silent
                 if is_silent:
                     self._idle.add(part)

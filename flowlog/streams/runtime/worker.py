@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from flowlog.base import open_files
+from flowlog.base.logs import RARELY
 from flowlog.base.own_process import rare_garbage_collection, undone_in_children
 from flowlog.base.text_files import data_path
 from flowlog.client.choice import Choice, choose_transport
@@ -44,6 +45,7 @@ from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.errors import StateError
 from flowlog.streams.queries.owners import Owners
 from flowlog.streams.queries.remote import RoutedTables
+from flowlog.streams.refusals import OLD_WORKERS_RUN
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.jobs.job import Backlog
@@ -96,7 +98,6 @@ class Worker(ServedWorker):
         access: HttpSettings | None = None,
         transport: str | None = None,
         open_pages: OpenPages | None = None,
-        is_alone: bool = False,
         backlog: Backlog | None = None,
     ) -> None:
         """Nothing connects yet.
@@ -115,7 +116,6 @@ class Worker(ServedWorker):
             access: the token and TLS of the workers' HTTP ports; as configured if None.
             transport: "auto", "direct" or "librdkafka"; `FLOWLOG_TRANSPORT` or "auto" if None.
             open_pages: makes what else its HTTP port serves, such as the console.
-            is_alone: the cluster belongs to this run, so new formats wait for no earlier worker.
             backlog: for `flowlog dev` and `flowlog run`.
 
         Raises:
@@ -163,7 +163,6 @@ class Worker(ServedWorker):
             memory,
             commit_interval_ms,
             standbys,
-            is_alone=is_alone,
             connectors=self.connectors,
             backlog=backlog,
             reach=ReachWatch(partial(read_worker, self.access)),
@@ -266,7 +265,10 @@ class Worker(ServedWorker):
                 log.warning("%s: %s; starting again", self._name, error)
             except ClientError as error:
                 is_early = is_transient(error) and clock.monotonic_s() <= give_up_s
-                if error.code == AUTH_FAILED and self._logins.is_needed:
+                if error.code == OLD_WORKERS_RUN:
+                    started_s = clock.monotonic_s()
+                    give_up_s = started_s + START_WAIT_S
+                elif error.code == AUTH_FAILED and self._logins.is_needed:
                     self._logins.note_refusal()
                 elif error.code == UNSUPPORTED and self._fall_back():
                     pass
@@ -279,7 +281,7 @@ class Worker(ServedWorker):
                     log.warning("%s: waiting for the brokers to set up its topics", self._name)
                 elif not (may_pass(error) if self.has_started else is_early):
                     raise
-                log.warning("%s: %s; starting again", self._name, error)
+                _log_restart(self._name, error)
                 stop.wait(RESTART_PAUSE_S)
             self._stay_out(stop)
             if stop.is_set():
@@ -398,3 +400,10 @@ class Worker(ServedWorker):
 def open_transport(settings: ClientSettings, choice: Choice) -> DirectTransport | KafkaTransport:
     """Make the chosen transport. Nothing connects yet."""
     return DirectTransport(settings) if choice.is_direct else KafkaTransport(settings)
+
+
+def _log_restart(app: str, error: ClientError) -> None:
+    if error.code == OLD_WORKERS_RUN:
+        log.warning("%s, so this worker waits. Hint: %s", error, error.hint, extra=RARELY)
+    else:
+        log.warning("%s: %s; starting again", app, error)

@@ -5,7 +5,7 @@ It is for what only the app reads back. The field is then the serde's bytes in b
     {"$serde": "…"}, or ["$serde", "…"] in place of an object
 
 So code without the serde fails on the field, and never takes it for a value. A field without the mark
-is read as plain JSON: that is how topics have it, and how releases up to 0.5.0 stored it.
+is read as plain JSON: that is how topics have it, and values that were stored without the serde.
 
 For the classes that JSON cannot hold, see `further_classes`.
 """

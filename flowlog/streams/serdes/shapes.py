@@ -9,7 +9,7 @@ reads it: queries and topics get the JSON alone.
     JSON … | 0 | MessagePack: [what the part is, [[name of an inner part, its shape], …]]
 
 A value in a repartition topic, a command and an event keep no tuples. Their bytes must stay JSON, because
-other programs and workers of an earlier release read them. So the shape is white space, a character a bit:
+other programs read them. So the shape is white space, a character a bit:
 
     JSON … | the same MessagePack, with a space for 0 and a tab for 1 | tab
 """
@@ -39,7 +39,7 @@ _MAXLEN: Final = "maxlen="
 _DEFAULT: Final = None
 """The name of the part that a `defaultdict` gives for a missing key."""
 _UNSET: Final = b""
-"""The name under which a value has its `UnsetFields`. No part has it, so earlier releases skip it."""
+"""The name under which a value has its `UnsetFields`. No part has that name."""
 _ORIGINAL: Final = b"="
 """Likewise, the name under which a part has its `Original`."""
 _UNBOUNDED: Final = b"unbounded"

@@ -73,7 +73,7 @@ class IndexProgress(msgspec.Struct, array_like=True):
 class IndexCatalog(msgspec.Struct):
     """The stored list of a store's indexes, with the progress of each.
 
-    position: if the store has another, a release without indexes has written it since.
+    position: if the store has another, it was written without its indexes since.
     ids: by the name of the index.
     progress: by id.
     """

@@ -114,13 +114,8 @@ class KeyForm(NamedTuple):
 class LogForm(Protocol):
     """A translator between one store and a changelog that has some of its rows in another form."""
 
-    has_rows: bool
-    """Whether the store has such rows, as far as it has seen."""
-    is_misread: bool
-    """Whether a standby of an earlier release has stored such records as they are."""
-
-    def write(self, flushed: Flushed, time_ms: int, *, is_allowed: bool, step_rows: int) -> None:
-        """Change what a commit writes. Unless the form `is_allowed`, some rows give it up."""
+    def write(self, flushed: Flushed, time_ms: int) -> None:
+        """Change what a commit writes."""
         ...
 
     def records_of(self, rows: Sequence[tuple[bytes, bytes]]) -> list[ChangelogRow]:

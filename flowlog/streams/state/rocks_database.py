@@ -23,7 +23,7 @@ from typing import Any, Final
 from weakref import WeakSet, WeakValueDictionary
 
 from flowlog.streams.errors import StateError, StoreClosedError
-from flowlog.streams.formats import FORMAT, check_format
+from flowlog.streams.formats import STATE_FORMAT, check_format
 
 from .budget import StateMemory
 from .rocks_snapshot import AFTER_GUESTS, GUESTS, KeySpace, RocksSnapshot, iterator_below
@@ -100,7 +100,7 @@ class Database:
         _make_private(path)
         self.db = _open(path / DATABASE_FOLDER, _options(memory, store_count), lock_wait_s)
         (path / _FORMAT_FILE).touch(mode=0o600)
-        (path / _FORMAT_FILE).write_text(f"{FORMAT}\n")
+        (path / _FORMAT_FILE).write_text(f"{STATE_FORMAT}\n")
         owner = path / _OWNER_FILE
         owner.touch(mode=0o600)
         owner.write_text(json.dumps({"pid": os.getpid(), "host": socket.gethostname()}))

@@ -2,10 +2,9 @@
 
 A RocksDB costs about ten descriptors, a memtable and a flush of its own. The shared one is that of the
 task's *host*, the first store by name whose folder `APP/STORE/PARTITION` has one. So a task keeps its
-database when stores are added, and a release that knows no *guests*, the other stores, still finds the
-host's rows.
+database when stores are added. The other stores are its *guests*.
 
-Releases up to 0.2.0 gave every store a RocksDB. A small one is copied into the host's, and deleted once
+A store may have a RocksDB of its own, as when it comes from another task. A small one is copied into the host's, and deleted once
 the copy is on disk. A large one stays where it is, because a copy would stop the worker for long.
 """
 

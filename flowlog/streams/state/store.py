@@ -32,7 +32,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     logged_offset: the record that ended that commit lies here or later.
     is_mixed: the store is a gathered view's table, and its rows are not those of one answer.
     expiry_ms: the stream time by which windows may have expired as of `logged_number`, or `NOTHING_EXPIRED`.
-        None if it has no windows, or that is not known: an earlier release has written it or its changelog.
+        None if it has no windows, or that is not known; see `EXPIRY_HEADER`.
     """
 
     changelog_offset: int = 0

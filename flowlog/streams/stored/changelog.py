@@ -2,7 +2,7 @@
 
 The changelog also holds the input offsets at the time of writing, under a reserved key. This
 detects a rewind of the group's offsets, which would count records twice. That record also gives
-the changelog's format: it is a msgpack map in format 2, and an array that begins with the number in later ones.
+the changelog's format: it is a msgpack map in `STATE_FORMAT`, and an array that begins with the number in later ones.
 """
 
 from __future__ import annotations
@@ -25,15 +25,14 @@ INPUTS_KEY: Final = b"\x00flowlog.inputs\x00"
 SPLIT_HEADER: Final = "flowlog.split"
 """On the delete of a row that moves to another partition, so that compaction cannot part the two.
 
-A record with `INPUTS_KEY` before those deletes has it too. Up to 0.2.0 only that one had it, and feeds
-looked only there.
+A record with `INPUTS_KEY` before those deletes has it too.
 """
 MIXED_HEADER: Final = "flowlog.mixed"
 """On the record with `INPUTS_KEY`, if that commit leaves a gathered view's table between two answers."""
 EXPIRY_HEADER: Final = "flowlog.expiry"
 """On the record with `INPUTS_KEY` of a table with windows: its `StorePosition.expiry_ms`, in decimal digits.
 
-Only the last such record counts, so a commit of an earlier release, which has none, leaves that unknown.
+Only the last such record counts, so a commit without it leaves that unknown.
 """
 
 Inputs = dict[str, tuple[str, int]]

@@ -5,8 +5,8 @@ that ends a commit has a header with the task's `commit_number`, and with that o
 
     number i64 | previous number i64
 
-The previous number is 0 in a task's first commit to the changelog. Commands and releases up to 0.3.0 write
-no such header.
+The previous number is 0 in a task's first commit to the changelog. A commit may lack the header, as those
+of commands do.
 """
 
 from __future__ import annotations

@@ -44,12 +44,12 @@ class SinkRecord(msgspec.Struct, frozen=True, array_like=True):
 class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     """The part of a dead letter that says what the step had been given when it failed.
 
-    Letters of f987fd9 and b95a1ce7 lack it.
+    A stored letter may lack it.
 
     app: the application id, with its version.
     topic, partition: an input of the step's task.
     role: tells a `by=` function or a filter from another step of the same name. With
-        `only` it begins with `BACKFILL_ROLE`, so that earlier releases refuse the letter.
+        `only` it begins with `BACKFILL_ROLE`.
     only: the targets of the backfill in which the record failed. No other step lacks the record.
     key, value, headers: UNSET where they are those of the letter.
     obstacle: why the letter cannot be replayed; "" if it can.
@@ -165,7 +165,7 @@ class Letter:
 
     @property
     def app(self) -> str:
-        """The application id of the version that wrote it; "" for a letter of an early release."""
+        """The application id of the version that wrote it; "" if the letter does not say."""
         step_input = self.input
         return "" if step_input is None else step_input.app
 
@@ -244,7 +244,7 @@ class LetterMessage:
         return list(self.letter.headers) or None
 
     def timestamp(self) -> tuple[int, int]:
-        """The timestamp's type and value. A letter of f987fd9 has the record's time as its own."""
+        """The timestamp's type and value. A letter without that field has the record's time as its own."""
         text = self.letter.field("timestamp")
         is_number = text.removeprefix("-").isdecimal()
         return 1, int(text) if is_number else self.letter.record.timestamp_ms
@@ -259,7 +259,7 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     record: of a request to replay: a copy of the letter, which retention may delete meanwhile.
     request: of an outcome: the offset of its request.
     carried: the letter's input after a switch or a reset. Such an entry changes no state: it is a
-        refusal of no request, which earlier releases ignore.
+        refusal of no request.
     is_lost: of a request: a sink's target was restored to a time before the letter's replay.
     """
 

@@ -67,8 +67,7 @@ class StoredRecord(msgspec.Struct, array_like=True):
     """A consumed record that still waits in an async step. See `OpenRecord` for the fields.
 
     values: the function's arguments; None once it has been called.
-    source: the same number for all records of one message. From `SHARED_MESSAGES_FORMAT` on, only one
-        of them has that message's value.
+    source: the same number for all records of one message. Only one of them need have that message's value.
     """
 
     key: bytes | None

@@ -2,14 +2,12 @@
 
 It holds stream time, the task's tables, the id of the app's definition, and the committing worker. The
 worker's identity is used to route queries, place standbys, and end its open transaction if it dies. The
-format is JSON, because tools display it. From `PACKED_FORMAT` on, JSON that is too long for Kafka's default
-limit is compressed, as `{"flowlog":6,"zip":"..."}`. From `VIEWS_FORMAT` on, the names of its stores and
-exchanges are abbreviated first, because one task has the stores of all gathered views.
+format is JSON, because tools display it. JSON that is too long for Kafka's default limit is compressed, as
+`{"flowlog":12,"zip":"..."}`. The names of its stores and exchanges are abbreviated first, because one task has
+the stores of all gathered views.
 
-A *routed topic*
-carries an input's records to the tasks that have their keys after `flowlog app repartition`, and the
-*placement* says how the state is partitioned then. A *joint watermark* is one record that reports the event
-time of several tasks.
+A *routed topic* carries an input's records to the tasks that have their keys after `flowlog app repartition`, and the
+*placement* says how the state is partitioned then.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from __future__ import annotations
 import logging
 import zlib
 from base64 import b85decode, b85encode
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import IntEnum
 from itertools import pairwise
 from os.path import commonprefix
@@ -26,23 +24,13 @@ from typing import Final
 import msgspec
 from msgspec import structs
 
-from flowlog.streams import formats
-from flowlog.streams.formats import (
-    DUE_FORMAT,
-    EXTENDED_FORMAT,
-    FORMAT,
-    LAYOUT_FORMAT,
-    PACKED_FORMAT,
-    UNNUMBERED,
-    VIEWS_FORMAT,
-    check_format,
-)
+from flowlog.migrations.commits import migrate_commit
+from flowlog.streams.formats import FORMAT, check_format
 from flowlog.streams.log_positions import LogPosition
 from flowlog.streams.progress.step_time import SavedStepTime
 from flowlog.streams.topology.identity.definition import Definition, StoreDefinition
 
 from .erasures import NO_ERASURE, ErasureProgress
-from .first_format import decode_first_commit
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
@@ -212,20 +200,6 @@ class TransactionWaits(msgspec.Struct, frozen=True, omit_defaults=True):
 NO_WAITS: Final = TransactionWaits()
 
 
-class LayoutUse(IntEnum):
-    """A task's status as to the more compact rows of joins and windows.
-
-    It says whether the task can read them, or has stored them.
-
-    These are the rows of `LAYOUT_FORMAT`, which earlier releases cannot read; see `jobs.layouts`.
-    """
-
-    UNKNOWN = 0
-    READABLE = 1
-    """The task's worker could read them."""
-    STORED = 2
-
-
 class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """The metadata that a task commits with its offsets: its stream time, tables, owner and pending work.
 
@@ -242,8 +216,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     first_times: of streams that have had only one record, far in the future; see `Horizon`.
     step_times, unused: by step, and the steps without a record so far; see `StepTimes`.
     stores: the names of its tables.
-    definition: the id of the app's `Definition`; "" if it has none. A commit of b95a1ce7 has its task's
-        part of the definition instead.
+    definition: the id of the app's `Definition`; "" if it has none.
     own_inputs: the topics that it writes and that the app also reads as streams.
     command_senders: its steps that have sent commands which a reset would make them send again.
     loading: the tables that have not been read to their end since the app's first start.
@@ -269,9 +242,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     clock_ms: where the clock of its views stands still; 0 while it runs. See `jobs.clock`.
     is_idle: its input is silent, so downstream tasks do not wait for it.
     silent: those of its inputs that are silent, unless it is idle.
-    reads_joint_watermarks: the task has repartition topics, and its worker understands a joint watermark.
-    passes_origins: the task has an aggregate, and its worker writes `command_records.ORIGIN`.
-    has_event_ids, awaits_outboxes: only in the task of an aggregate; see `jobs.outboxes`.
+    has_ids_by_command, awaits_outboxes: only in the task of an aggregate; see `jobs.outboxes`.
     event_readers: the same, if it writes outboxes; see `analysis/event_readers.py`.
     acts_on_new_events: the task's input may be events whose calls or commands a reset would leave out.
     scans: those that are not complete.
@@ -284,11 +255,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     ends: by step; only in clusters that end with their test or their run.
     held, late_steps: only under `flowlog dev` and `flowlog run`; see `jobs.backlog`.
     migrations: the `migrations_id` of the code that committed it.
-    layouts: only if the app has a step that can use them.
-    reads: the `NEWEST_FORMAT` of its worker; 0 for releases up to 0.3.0. See `runtime/format_gate`.
-    upgraded_ms: when a worker that reads more formats last took the task over; 0 if none has.
-    format: the one that it was read in, or that `FormatGate` has given it.
-        No task may start from format 1; see `control/startup/upgrade`.
+    format: the one that it is stored in; see `migrate_commit`. A task starts only from `FORMAT`.
     """
 
     stream_time_ms: int = msgspec.field(default=-1, name="t")
@@ -305,7 +272,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     step_times: dict[str, CommittedStepTime] = msgspec.field(default_factory=dict, name="rt")
     unused: tuple[str, ...] = msgspec.field(default=(), name="un")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
-    definition: str | Definition = msgspec.field(default="", name="df")
+    definition: str = msgspec.field(default="", name="df")
     own_inputs: tuple[str, ...] = msgspec.field(default=(), name="o")
     command_senders: tuple[str, ...] = msgspec.field(default=(), name="cs")
     loading: tuple[str, ...] = msgspec.field(default=(), name="l")
@@ -330,9 +297,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     clock_ms: int = msgspec.field(default=0, name="cl")
     is_idle: bool = msgspec.field(default=False, name="z")
     silent: tuple[str, ...] = msgspec.field(default=(), name="sl")
-    reads_joint_watermarks: bool = msgspec.field(default=False, name="jm")
-    passes_origins: bool = msgspec.field(default=False, name="po")
-    has_event_ids: bool = msgspec.field(default=False, name="ei")
+    has_ids_by_command: bool = msgspec.field(default=False, name="ic")
     awaits_outboxes: bool = msgspec.field(default=False, name="ao")
     event_readers: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict, name="ev")
     acts_on_new_events: bool = msgspec.field(default=False, name="ce")
@@ -348,15 +313,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     held: HeldTime | None = msgspec.field(default=None, name="hd")
     late_steps: tuple[str, ...] = msgspec.field(default=(), name="hl")
     migrations: str = msgspec.field(default="", name="mg")
-    layouts: LayoutUse = msgspec.field(default=LayoutUse.UNKNOWN, name="ly")
-    reads: int = msgspec.field(default=0, name="rf")
-    upgraded_ms: int = msgspec.field(default=0, name="up")
-    format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
-
-    @property
-    def newest_readable(self) -> int:
-        """The highest format that its worker is known to read."""
-        return self.reads or (LAYOUT_FORMAT if self.layouts else FORMAT)
+    format: int = msgspec.field(default=FORMAT, name="flowlog")
 
     def time_of(self, store: str) -> int:
         """The stream time of a store's step, before the delay of earlier steps."""
@@ -412,7 +369,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
 class _Numbered(msgspec.Struct):
     """Commit metadata of which only the format number is decoded, the one field that later formats keep."""
 
-    format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
+    format: int = msgspec.field(default=0, name="flowlog")
 
 
 class _Compressed(_Numbered):
@@ -421,50 +378,17 @@ class _Compressed(_Numbered):
     zip: str = ""
 
 
-class _InlineDefinition(msgspec.Struct):
-    """The fields in which a commit of b95a1ce7 describes its task. A long commit lacks some of them.
-
-    forms: in the order of the stores.
-    fingerprints: each is a `topic_checksum`, and the start of that topic's id.
-    """
-
-    forms: tuple[str, ...] = msgspec.field(default=(), name="f")
-    wiring: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict, name="c")
-    code: dict[str, str] = msgspec.field(default_factory=dict, name="k")
-    fingerprints: tuple[str, ...] = msgspec.field(default=(), name="y")
-
-    def definition(self, names: Sequence[str]) -> Definition:
-        forms = dict(zip(names, self.forms, strict=False))
-        stores = {
-            name: StoreDefinition(
-                forms.get(name, ""), self.wiring.get(name, ()), self.code.get(name, "")
-            )
-            for name in names
-            if name in forms
-        }
-        return Definition(
-            stores, {fingerprint[:8]: fingerprint[8:] for fingerprint in self.fingerprints}
-        )
-
-
 def encode_position(position: TaskPosition) -> str:
     """The metadata of a commit. The format comes first, and is written although it is the default."""
-    rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED)).decode()[1:]
-    is_extended = position.scans or position.migrations or position.erasure.number
-    number = DUE_FORMAT if position.due else EXTENDED_FORMAT if is_extended else FORMAT
-    if position.layouts is LayoutUse.STORED:
-        number = LAYOUT_FORMAT
-    if position.format >= LAYOUT_FORMAT:
-        number = position.format
-    plain = f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
-    if number < PACKED_FORMAT or len(plain) < PLAIN_BYTES_MAX:  # A client may add a NUL.
+    position = structs.replace(position, format=FORMAT)
+    rest = msgspec.json.encode(position).decode()[1:]
+    plain = f'{{"flowlog":{FORMAT}{"" if rest == "}" else ","}{rest}'
+    if len(plain) < PLAIN_BYTES_MAX:  # A client may add a NUL.
         return plain
     # In sorted order, the topics of one view follow each other, and share most of their names.
     in_order = structs.replace(position, sent=dict(sorted(position.sent.items())))
-    if number >= VIEWS_FORMAT:
-        in_order = _with_names(in_order, _abbreviated)
-    packed = zlib.compress(msgspec.json.encode(in_order))
-    return msgspec.json.encode(_Compressed(number, b85encode(packed).decode())).decode()
+    packed = zlib.compress(msgspec.json.encode(_with_names(in_order, _abbreviated)))
+    return msgspec.json.encode(_Compressed(FORMAT, b85encode(packed).decode())).decode()
 
 
 def _with_names(
@@ -500,21 +424,16 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
     """
     if not metadata or metadata == NOTHING_READ:
         return None
-    if first := decode_first_commit(metadata):
-        stores = tuple(first.changelog_ends)
-        return TaskPosition(first.stream_time_ms, stores=stores, owner=first.owner, format=1)
     try:
         number = msgspec.json.decode(metadata, type=_Numbered).format
-        check_format(number, "the app's last commit", formats.NEWEST_FORMAT)
+        check_format(number, "the app's last commit", FORMAT)
         if packed := msgspec.json.decode(metadata, type=_Compressed).zip:
             metadata = zlib.decompress(b85decode(packed)).decode()
+        if number < FORMAT:
+            metadata = migrate_commit(metadata, number, is_compressed=bool(packed))
         position = msgspec.json.decode(metadata, type=TaskPosition)
-        if packed and number >= VIEWS_FORMAT:
+        if packed:
             position = _with_names(position, _spelled_out)
-        if not position.definition:
-            inline = msgspec.json.decode(metadata, type=_InlineDefinition)
-            if inline.forms or inline.fingerprints:
-                position = structs.replace(position, definition=inline.definition(position.stores))
     except msgspec.DecodeError, ValueError, zlib.error:
         log.warning("commit metadata of another program ignored: %.80r", metadata)
         return None
@@ -532,19 +451,15 @@ def last_definition(
     topics: dict[str, str] = {}
     lost: dict[str, str] = {}
     for position in sorted(positions, key=lambda position: position.commit_number):
-        id_or_definition = position.definition
-        definition = (
-            find(id_or_definition)
-            if id_or_definition and isinstance(id_or_definition, str)
-            else id_or_definition
-        )
-        if isinstance(definition, Definition):
+        if not position.definition:
+            continue
+        if (definition := find(position.definition)) is not None:
             topics.update((topic, id_) for topic, id_ in definition.topics.items() if id_)
             for name in definition.stores.keys() & position.stores:
                 stores[name] = definition.stores[name]
                 lost.pop(name, None)
-        elif definition is None:
+        else:
             for name in position.stores:
-                lost[name] = str(id_or_definition)
+                lost[name] = position.definition
                 stores.pop(name, None)
     return Definition(stores, topics), lost

@@ -3,8 +3,8 @@
 From that offset on, every live row has a record.
 
 A task moves the offset by writing its rows again; see `runtime/steps/rewrite.py`. It is a header on
-the record that ends each commit, so whoever ends a commit without it, like a command or an earlier
-release, sends restores back to the changelog's start, which is always right.
+the record that ends each commit, so whoever ends a commit without it, like a command,
+sends restores back to the changelog's start, which is always right.
 
     checksum u32 of the changelog's id and partition | offset i64
 

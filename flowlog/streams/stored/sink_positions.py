@@ -17,13 +17,12 @@ import msgspec
 from msgspec.structs import replace
 
 from flowlog.client.topics import ids_differ
+from flowlog.migrations.commits import migrate_sink_commit
 
 GENERATION_SIZE: Final = 10**13
 CHECKPOINTS_PER_KEEP: Final = 16
 _OFFSET_BITS: Final = 23
 _OF_TOPIC: Final = "topic "
-_AHEAD: Final = "ahead "
-"""The release 02b56778 committed this at the end of a topic that was shorter than its target."""
 
 
 class SinkCommit(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -49,7 +48,7 @@ class SinkCommit(msgspec.Struct, frozen=True, omit_defaults=True):
     letters_end: int = 0
 
     def encode(self, topic_id: str) -> str:
-        """The metadata. It ends with the topic's id, where earlier releases look for it."""
+        """The metadata. It ends with the topic's id."""
         return f"{msgspec.json.encode(replace(self, offset=0)).decode()} {_OF_TOPIC}{topic_id}"
 
     @classmethod
@@ -61,10 +60,8 @@ class SinkCommit(msgspec.Struct, frozen=True, omit_defaults=True):
         text, _, of_id = (metadata or "").partition(_OF_TOPIC)
         if offset < 0 or (of_id and ids_differ(of_id, topic_id)):
             return None
-        if text.isdecimal():
-            return cls(offset, position=int(text))
-        if text.startswith(_AHEAD):
-            return cls(offset, position=offset, claimed=offset)
+        if not text.startswith("{"):
+            text = migrate_sink_commit(text, offset)
         with suppress(msgspec.DecodeError):
             return replace(msgspec.json.decode(text, type=cls), offset=offset)
         return cls(offset)
@@ -104,6 +101,6 @@ def checksum_of(message: Any) -> int:
 def is_checksum_for(checksum: int, next_offset: int) -> bool:
     """Whether the checksum is that of the record before `next_offset`.
 
-    False if there is none, or if an earlier release has moved the position and left the checksum.
+    False if there is none, or if the position has moved without it.
     """
     return bool(checksum) and (checksum - next_offset) % (1 << _OFFSET_BITS) == 0

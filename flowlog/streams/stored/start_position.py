@@ -85,7 +85,6 @@ def start_position(
         command_senders=tuple(
             {name for position in oldest_first for name in position.command_senders}
         ),
-        layouts=max(position.layouts for position in oldest_first),
         jumps=(),
         scans=_scans(oldest_first),
         due=tuple({due.step: due for position in oldest_first for due in position.due}.values()),

@@ -101,11 +101,9 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
         times. It holds for this entry only.
     clock_ms: in a handover, the time that the views of both versions show; 0 if the live one has none.
     replaced: the previous version, until the command has done its work after the switch; then 0.
-    leftover: that version's topics. Earlier releases have no `previous`, and delete these.
+    leftover: that version's topics.
     last_ticks: by the name of a cron's clock, the last tick that the replaced version ran.
     erasure: only in an entry with the number 0: an erasure that the erasure log must have.
-    finished_upgrade_ms: likewise: the `TaskPosition.upgraded_ms` up to which the user has declared
-        that the earlier workers will not return.
     """
 
     number: int = 0
@@ -124,7 +122,6 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     previous: PreviousVersion | None = None
     erasure: int = 0
     lagging: str = ""
-    finished_upgrade_ms: int = 0
     clock_ms: int = 0
 
     @property
@@ -142,7 +139,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
         if entry.number != self.number + 1:
             return self
         if entry.rebuild and entry.rebuild == self.rebuild:
-            # A worker of an earlier release that resumes drops the fields that it does not know.
+            # Within one run of the command, only these fields change.
             cut = entry.cut or self.cut
             return self.then(
                 step=entry.step, cut=cut, lagging=entry.lagging, clock_ms=entry.clock_ms

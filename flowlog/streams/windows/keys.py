@@ -33,7 +33,7 @@ SPAN_BYTES: Final = _SPAN.size
 HIDDEN: Final = 0x40
 WAITING: Final = 0x80
 NEW_ROWS: Final = b"\x3fflowlog"
-"""In place of a key's first time, it marks the rows of `session_log` and `panes`. To 0.2.0 they are visible."""
+"""In place of a key's first time, it marks the rows of `session_log` and `panes`."""
 UNREADABLE: Final = b"\xc1\xff"
 """The prefix of the changelog values of the rows that `NEW_ROWS` marks.
 

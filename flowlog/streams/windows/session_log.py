@@ -5,8 +5,6 @@ written has another record in the changelog, for its whole life. The record's ti
 
     in the changelog:    key … | `NEW_ROWS` | start ms, int64    ->  0xc1 0xff | previous end ms, int64 | state …
     in the store, too:   `NEW_ROWS` | start ms, int64 | key …    ->  end ms, int64
-
-A reader of 0.2.0 takes such a record for a session, and fails at the first two bytes of its value.
 """
 
 from __future__ import annotations
@@ -15,7 +13,6 @@ import struct
 from bisect import bisect_left
 from collections import OrderedDict, defaultdict
 from collections.abc import Sequence
-from itertools import islice
 from typing import Final
 
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, ChangelogRow, Flushed, unpack_value
@@ -44,17 +41,11 @@ class SessionLog:
     def __init__(self, wait_ms: int, store: Store) -> None:
         self._wait_ms = wait_ms
         self._store = store
-        first = next(store.scan(NEW_ROWS, HIDDEN_BEGIN), None)
-        self.has_rows = first is not None
-        self.is_misread = first is not None and len(first[1]) > TIMESTAMP_BYTES
+        self._has_names = any(store.scan(NEW_ROWS, HIDDEN_BEGIN))
         self._starts_before: bytes = b""
         """No named session starts this late; empty until it is looked up."""
 
-    def write(self, flushed: Flushed, time_ms: int, *, is_allowed: bool, step_rows: int) -> None:
-        if not is_allowed:
-            if not self.has_rows:
-                return
-            self._rewrite_some(flushed, step_rows)
+    def write(self, flushed: Flushed, time_ms: int) -> None:
         open_from = pack_start(max(1, time_ms - self._wait_ms))  # A time of 0 would not be logged.
         starts_before = self._starts_before = self._starts_before or self._find_starts_before()
         names = {
@@ -66,7 +57,7 @@ class SessionLog:
         before = self._ends_of(list(names.values()))
         changes = (flushed.changes[number] for number, name in names.items() if name not in before)
         new = self._not_stored(
-            [row_key for row_key, row in changes if row and is_allowed and row_key >= open_from]
+            [row_key for row_key, row in changes if row and row_key >= open_from]
         )
         if not (before or new):
             return
@@ -79,51 +70,40 @@ class SessionLog:
             known = ends.get(name)
             if known not in (end, None):
                 continue  # Another session with the same start has the name.
-            if known and (stored is None or not is_allowed):
+            if known and stored is None:
                 ends[name] = None
                 deleted[name] = (number, end)
                 records[number] = span_changelog_key_of_store(name), None, int.from_bytes(end)
-                if stored is not None:
-                    records.append(flushed.changelog[number])
-            elif stored is not None and is_allowed and (known or row_key in new or name in deleted):
+            elif stored is not None and (known or row_key in new or name in deleted):
                 if name in deleted:  # The session has grown.
                     place, known = deleted.pop(name)
                     records[place] = None
                 value = UNREADABLE + (known or _NO_END) + stored[TIMESTAMP_BYTES:]
                 records[number] = span_changelog_key_of_store(name), value, int.from_bytes(end)
                 ends[name] = end
-                self.has_rows = True
+                self._has_names = True
                 if (start := name[START_BYTES:SPAN_BYTES]) >= self._starts_before:
                     self._starts_before = pack_start(int.from_bytes(start) + 1)
         flushed.changelog[:] = filter(None, records)
         flushed.changes += ((key, end) for key, end in ends.items() if end != before.get(key))
 
     def _ends_of(self, names: list[bytes]) -> dict[bytes, bytes]:
-        ends = self._store.get_many(names) if names and self.has_rows else ()
+        ends = self._store.get_many(names) if names and self._has_names else ()
         return {name: end for name, end in zip(names, ends, strict=False) if end}
 
     def _find_starts_before(self) -> bytes:
         def is_past_all(start_ms: int) -> bool:
             return not any(self._store.scan(NEW_ROWS + pack_start(start_ms), HIDDEN_BEGIN))
 
-        return pack_start(bisect_left(range(2**62), True, key=is_past_all) if self.has_rows else 0)
+        return pack_start(
+            bisect_left(range(2**62), True, key=is_past_all) if self._has_names else 0
+        )
 
     def _not_stored(self, keys: list[bytes]) -> set[bytes]:
         stored_values = self._store.get_many(keys) if keys else []
         return {
             row_key for row_key, stored in zip(keys, stored_values, strict=True) if stored is None
         }
-
-    def _rewrite_some(self, flushed: Flushed, limit: int) -> None:
-        """Add named sessions to the changes, so that they lose their names."""
-        changed = {row_key for row_key, _ in flushed.changes}
-        names = list(islice(self._store.scan(NEW_ROWS, HIDDEN_BEGIN), limit + 1))
-        for row_key in (end + name[START_BYTES:] for name, end in names[:limit]):
-            if row_key not in changed and (stored := self._store.get(row_key)) is not None:
-                end_ms, state = unpack_value(stored)
-                flushed.changes.append((row_key, stored))
-                flushed.changelog.append((span_changelog_key_of_store(row_key), state, end_ms))
-        self.has_rows = bool(names)
 
     def records_of(self, rows: Sequence[tuple[bytes, bytes]]) -> list[ChangelogRow]:
         ends = self._ends_of([_name_of(row_key) for row_key, _ in rows if row_key < NEW_ROWS])
@@ -153,7 +133,7 @@ class SessionLog:
             if stored is not None:
                 rows[name] = end = stored[:TIMESTAMP_BYTES]
                 rows[end + name[START_BYTES:]] = end + stored[TIMESTAMP_BYTES + _HEAD.size :]
-                self.has_rows = True
+                self._has_names = True
 
 
 def _name_of(row_key: bytes) -> bytes:

@@ -20,12 +20,12 @@ def of_step(origin_ms):
     return ((ORIGIN, b"%d" % origin_ms),)
 
 
-def last_round(rounds, *, passes_origins=True):
+def last_round(rounds):
     """The round after which the wait ends, or None. A round is the headers of its commands."""
     topology = Mock(internal_topics=[], stream_topics=set, source_topics=set)
     topology.aggregate_topics.return_value = [AggregateTopics("commands", "events", "outcomes")]
     admin = Mock(describe_topics=lambda _: {})
-    admin.positions.return_value = {("commands", 0): TaskPosition(passes_origins=passes_origins)}
+    admin.positions.return_value = {("commands", 0): TaskPosition()}
     connection = Mock()
     watch = LoopWatch(connection, admin, topology, {"commands": {"commands"}}, lambda: False)
     offsets = count()
@@ -47,10 +47,6 @@ def test_under_traffic_it_ends_one_lap_after_the_earlier_chain():
 
 def test_without_traffic_it_follows_a_chain_whose_origin_changes():
     assert last_round([[of_step(origin_ms)] for origin_ms in range(1, 30)]) is None
-
-
-def test_it_does_not_take_the_commands_of_an_earlier_release_for_traffic():
-    assert last_round([[OUTSIDE]] * 30, passes_origins=False) is None
 
 
 @pytest.mark.parametrize(

@@ -13,11 +13,11 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.creating import RECHECK_AFTER_S
 from flowlog.streams.control.logs import reset_lock, type_log
 from flowlog.streams.control.logs.app_logs import (
+    DefinitionLog,
     VersionLog,
-    mark_partly_built,
     read_definitions,
     record_definition,
-    upgrade_time_ms,
+    unnoted_until_ms,
 )
 from flowlog.streams.control.logs.connector_log import (
     ConnectorLog,
@@ -50,7 +50,7 @@ from flowlog.streams.stored.positions import ResyncProgress, ResyncStep
 from flowlog.streams.stored.resyncs import EarlierTable, Resync
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.graph.names import definition_topic, types_topic
-from flowlog.streams.topology.identity.definition import Definition, StoreDefinition
+from flowlog.streams.topology.identity.definition import Definition
 from flowlog.streams.transports.memory.log import Message, Transaction
 from tests.streams.control.bench import Bench, error, failing
 from tests.streams.simulation.shop import Origin, Target
@@ -171,19 +171,8 @@ def test_a_definition_is_logged_unless_it_is_the_last_one():
     admin, (a, b) = Bench(), (Definition(id=name) for name in "ab")
     for one in a, a, b, Definition(), b, a:
         record_definition(admin, "app", one, read_definitions(admin, "app"))
-    mark_partly_built(admin, "app")
+    DefinitionLog(admin, "app").mark()
     assert read_definitions(admin, "app") == (a, b, a)
-
-
-@pytest.mark.parametrize(("releases", "at"), [("nn", None), ("o", None), ("onn", 1), ("onon", 3)])
-def test_the_time_of_the_upgrade_is_that_of_the_first_new_definition(releases, at):
-    admin = Bench()
-    started_ms = admin.clock.now_ms()
-    for one in releases:
-        stores = {"a": StoreDefinition(outputs=()), "b": StoreDefinition(outputs=None)}
-        record_definition(admin, "app", Definition(stores if one == "o" else {}, id="x"), ())
-        admin.clock.advance(1)
-    assert upgrade_time_ms(admin, "app") == (at and started_ms + at * 1000)
 
 
 def test_a_plain_name_stands_for_the_live_version():
@@ -414,7 +403,7 @@ def test_a_source_is_asked_for_its_type_until_it_states_one():
 def test_a_record_without_a_value_is_no_definition():
     admin = Bench()
     admin.write(definition_topic("app"), None, value=None)
-    assert (upgrade_time_ms(admin, "app"), read_definitions(admin, "app")) == (None, ())
+    assert (unnoted_until_ms(admin, "app"), read_definitions(admin, "app")) == (None, ())
 
 
 def test_a_log_goes_on_after_entries_that_were_deleted():

@@ -108,7 +108,8 @@ class Task:
 
     def run(self, rows, now_ms, *, join_time_ms, packs, then):
         join = self.join
-        join.may_use_new_layout, join.join_time_ms = packs, join_time_ms
+        join.join_time_ms = join_time_ms
+        store_singly(join, is_on=not packs)
         for side in LEFT, RIGHT:
             own = [
                 (key, None if size is None else Item([number], "x" * size), time_ms, number, now_ms)

@@ -7,7 +7,6 @@ import pytest
 import flowlog as fl
 from flowlog.records.native import codec
 from flowlog.streams.operators.partial_aggregates import is_partial_aggregate
-from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
 from flowlog.streams.runtime.tasks.pace import OneByOne
 from tests.streams.sandbox import Sandbox
 
@@ -57,12 +56,6 @@ def test_a_batch_of_one_key_travels_as_one_partial_aggregate():
         assert list(map(is_partial_aggregate, write_only(driver))) == [True]
         driver.restart()
         assert rows(driver) == [{"sales": COUNT, "cents": 2 * COUNT}]
-
-
-def test_no_partial_aggregate_is_sent_while_an_earlier_release_may_read_the_topic(monkeypatch):
-    monkeypatch.setenv(OLD_LAYOUTS, "1")
-    with shops().test() as driver:
-        assert list(map(is_partial_aggregate, write_only(driver))) == [False] * COUNT
 
 
 def test_a_table_with_late_gets_each_record():

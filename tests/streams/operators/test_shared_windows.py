@@ -45,7 +45,6 @@ class Driven:
     def __init__(self, fold, window, emit, **options):
         self.store, self.emitted, self.log, self.failed, self.now_ms = MemoryStore(), [], [], [], -1
         self._arguments, self._options = (SERDE, fold, window), {"emit": emit, **options}
-        self.may_use_new_layout = False
         self.start(-1)
 
     def start(self, time_ms):
@@ -56,7 +55,12 @@ class Driven:
             on_failure=lambda _, row: self.failed.append(row),
             **self._options,
         )
-        self.table.may_use_new_layout = self.may_use_new_layout
+
+    def change(self, **options):
+        """Commit, and start again with other options."""
+        self.commit()
+        self._options |= options
+        self.start(self.now_ms)
 
     def run(self, rows, on_due=lambda: False):
         """`on_due` says whether to commit and start again, while results are due."""
@@ -117,11 +121,11 @@ def test_panes_give_the_same_results_queries_and_feeds(window, seed):
     pick = random.Random(seed)
     panes = Panes(window, READY.init, READY.merge, SERDE.encode, SERDE.decode)
     plain = Driven(DIRECT, window, ON_CLOSE)
-    paned = Driven(SHARED, window, ON_CLOSE, panes=panes, cache_entries=[0, 10**6][seed % 2])
+    paned = Driven(SHARED, window, ON_CLOSE, cache_entries=[0, 10**6][seed % 2])
     feed, fed, read_count = PaneRecords(panes, 0), [], 0
     for number, rows in enumerate(batches(pick, 24, step_ms=window.size_ms // 12, behind_ms=12)):
         if number == 3 * seed:  # The earlier windows have rows of their own.
-            paned.may_use_new_layout = paned.table.may_use_new_layout = True
+            paned.change(panes=panes)
         paned.table.step_rows = pick.choice([2, 16, 1_000])
         plain.run(rows)
         paned.run(rows, lambda: pick.random() < 0.05)
@@ -143,7 +147,7 @@ def test_panes_give_the_same_results_queries_and_feeds(window, seed):
                 paned.start(paned.now_ms)
     plain.commit()
     paned.commit()
-    assert paned.table.has_new_layout
+    assert read_cursor(paned.store) is not None
     while read_cursor(paned.store) is not None:
         paned.write(panes.give_up_some(paned.store, 50))
     assert list(paned.store.scan(b"", None)) == rows_of(plain.store)
@@ -153,7 +157,6 @@ def test_a_record_writes_one_pane_of_each_level_and_passed_panes_are_deleted():
     window = HoppingWindow(1440, 1, 0, 10**6)
     panes = Panes(window, READY.init, READY.merge, SERDE.encode, SERDE.decode)
     paned = Driven(SHARED, window, ON_CLOSE, panes=panes)
-    paned.table.may_use_new_layout = True
     paned.run([(b"k", Click(1), 5_000, None, 5_000)])
     paned.commit()
     assert len(paned.log) == 4 + 1

@@ -17,7 +17,8 @@ GRACE_MS = 40
 
 def start(store, time_ms, *, packs):
     one = Sorter(store, INT, grace_ms=GRACE_MS, rank=None, stream_time_ms=time_ms, on_failure=None)
-    one.may_use_packed_format = packs
+    if not packs:
+        one.pack_rows_min = PACK_ROWS + 1
     return one
 
 
@@ -79,7 +80,7 @@ def test_each_keys_records_leave_once_by_time_and_arrival_through_steps_and_rest
 
 
 @pytest.mark.parametrize(("packs", "row_count"), [(False, 1_000), (True, 4)])
-def test_a_dense_commit_writes_packs_once_that_is_allowed(packs, row_count):
+def test_a_dense_commit_writes_packs(packs, row_count):
     one = start(store := MemoryStore(), -1, packs=packs)
     one.process([(b"%d" % (n % 7), n, 100 + n % 30, None, 130, None) for n in range(1_000)])
     commit(one, store)

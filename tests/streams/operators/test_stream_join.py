@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import cycle
 from typing import Any, Literal
 
@@ -47,8 +48,21 @@ def make(store: MemoryStore, bounds: Bounds, stream_time_ms: int = -1, **options
         stream_time_ms=stream_time_ms,
         **options,
     )
-    join.may_use_new_layout = packs
+    store_singly(join, is_on=not packs)
     return join
+
+
+def store_singly(join: StreamJoin, *, is_on: bool) -> None:
+    """Have it store single rows, as it does with rows that may have to leave memory."""
+    for buffer in join._buffers:
+        for name in "flush", "dirty_count":
+            vars(buffer).pop(name, None)
+            if is_on:
+                setattr(buffer, name, partial(_without_room, getattr(buffer, name)))
+
+
+def _without_room(method: Any, *arguments: Any, **options: Any) -> Any:
+    return method(*arguments, **options | {"kept_rows": -1})
 
 
 def row(key: str | None, value: Any, timestamp_ms: int, stream_time_ms: int | None = None) -> Row:
@@ -269,19 +283,6 @@ def test_a_trickle_reuses_its_slots_and_writes_no_deletes() -> None:
     assert all(value is not None for _, value in changes)
 
 
-def test_packs_become_single_rows_when_they_are_not_allowed_any_more() -> None:
-    store, plain = MemoryStore(), MemoryStore()
-    trickle(make(store, Bounds(), packs=True), store, range(15))
-    trickle(make(plain, Bounds()), plain, range(15))
-    join = make(store, Bounds(), 14)
-    join.step_rows = 4
-    assert join.has_new_layout
-    assert commit(join, store) == 8
-    drain(join, store)
-    assert not join.has_new_layout
-    assert list(store.scan(b"", None)) == list(plain.scan(b"", None))
-
-
 def test_a_record_reads_only_the_rows_that_it_joins() -> None:
     class Counting(MemoryStore):
         read_count = 0
@@ -432,7 +433,7 @@ def test_results_are_the_models_through_any_crashes(
     expected: list[Any] = []
     number = 0
     for (events_of_run, then), sign in zip(runs, cycle(packs)):
-        join.may_use_new_layout = sign == "+"
+        store_singly(join, is_on=sign != "+")
         rows: list[tuple[int, Row]] = []
         for side, key, offset_ms, step_ms in sorted(events_of_run, key=lambda event: event[0]):
             now_ms += step_ms

@@ -72,16 +72,6 @@ def test_joint_watermarks_say_at_most_what_single_ones_do_and_the_same_once_repe
             assert summary(joint) == summary(single)
 
 
-def test_a_release_that_ignores_the_header_waits_for_the_slowest_writer():
-    readers = Readers()
-    for number in range(COUNT):
-        readers.commit({number: (IDLE, 100, 100)})
-    readers.commit({3: (BUSY, 300, 300), 5: (BUSY, 200, 200), 7: (BUSY, 400, 400)})
-    assert readers.earlier.limit_ms == 200
-    readers.commit({3: (BUSY, 500, 500), 5: (BUSY, 600, 600), 7: (BUSY, 700, 700)})
-    assert readers.earlier.limit_ms <= readers.joint.limit_ms == 500
-
-
 def test_writers_that_keep_up_share_one_watermark_and_one_row():
     readers = Readers()
     for now_ms in range(0, 5_000, 100):

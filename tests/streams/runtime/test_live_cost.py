@@ -3,12 +3,11 @@
 from unittest.mock import Mock
 
 import pytest
-from msgspec.structs import replace
 
 from flowlog.streams.ports import BATCH_RECORDS
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.progress.watermarks import watermark_in
-from flowlog.streams.runtime import pacing, watermark_readers
+from flowlog.streams.runtime import pacing
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
 
 
@@ -86,27 +85,6 @@ def writers_of_new_watermarks(run):
     return {watermark_in(one).writers for one in log.read(before)[0] if one.key() is None}
 
 
-def test_tasks_share_their_watermarks_unless_an_earlier_release_reads_them(start):
+def test_tasks_share_their_watermarks(start):
     run = start(rekeying(), FIRST, SECOND)
     assert writers_of_new_watermarks(run) == {0b11}
-    reader = *run.task.progress.watermarks.sent, 1
-    for is_current, wanted in (False, {0b01, 0b10}), (True, {0b11}):
-        position = replace(run.position(FIRST), offset=0, reads_joint_watermarks=is_current)
-        run.commit_for("app", reader, 0, position)
-        run.step(after_s=watermark_readers.CHECK_S)
-        assert writers_of_new_watermarks(run) == wanted
-
-
-def test_idle_tasks_repeat_their_own_watermarks_when_an_earlier_release_appears(start):
-    run = start(rekeying(), FIRST, SECOND)
-    for _ in range(10):
-        run.step(after_s=0.3)
-    [topic] = run.task.progress.watermarks.sent
-    before = run.cluster.log(topic, 0).end_offset
-    position = replace(run.position(FIRST), offset=0, reads_joint_watermarks=False)
-    run.commit_for("app", (topic, 1), 0, position)
-    run.step(after_s=watermark_readers.CHECK_S)
-    assert [watermark_in(one).writers for one in run.cluster.log(topic, 0).read(before)[0]] == [
-        1,
-        2,
-    ]

@@ -11,14 +11,12 @@ import pydantic
 import pytest
 
 import flowlog as fl
-from flowlog.streams import formats
 from flowlog.streams.runtime.calls.sizes import size_of
-from flowlog.streams.runtime.format_gate import FormatGate
 from flowlog.streams.runtime.steps import call_queue, look_ahead
 from flowlog.streams.runtime.tasks.pace import Pace
 from tests.waiting import wait_until
 
-from .test_async_steps import IN, Bench, direct, use_real_pool
+from .test_async_steps import IN, Bench, use_real_pool
 from .test_open_calls import stored_rows
 
 LARGE = "x" * 10_000
@@ -61,7 +59,6 @@ def test_a_message_is_stored_once_for_all_its_records(monkeypatch):
     bench.run(2)
     sizes = sorted(map(len, stored_rows(bench)))
     assert [size > len(LARGE) for size in sizes] == [False] * 38 + [True] * 2
-    assert bench.position(("documents", 0)).format == formats.SHARED_MESSAGES_FORMAT
     restart(bench)
     bench.run(8)
     assert (bench.results(), stored_rows(bench)) == ([5] * 20 + [6] * 20, [])
@@ -82,29 +79,6 @@ def test_a_dead_letter_has_its_message_whichever_record_had_stored_it(
     bench.run(15)
     [letter] = bench.cluster.read("app-dlq")
     assert (letter.value(), bench.results(), stored_rows(bench)) == (document, [1, 4], [])
-
-
-def test_each_record_has_its_message_while_an_earlier_release_may_return(monkeypatch):
-    allows, newest = FormatGate.allows, formats.CALLS_FORMAT
-    monkeypatch.setattr(
-        FormatGate, "allows", lambda gate, number: number <= newest and allows(gate, number)
-    )
-    bench = chunks_bench(monkeypatch, independent=True)
-    document = send_document(bench, 13, 6, 20)
-    bench.run(2)
-    assert [len(row) > len(LARGE) for row in stored_rows(bench)] == [True] * 3
-    newest = formats.NEWEST_FORMAT
-    restart(bench)
-    bench.run(25)
-    [letter] = bench.cluster.read("app-dlq")
-    assert (letter.value(), bench.results()) == (document, [6, 20])
-
-
-def test_an_app_whose_records_have_their_own_messages_begins_no_format_for_that(monkeypatch):
-    bench = Bench(monkeypatch, direct)
-    bench.send(5, 1)
-    bench.run(2)
-    assert bench.position(IN).format == formats.CALLS_FORMAT
 
 
 def test_a_message_counts_once_towards_the_bound(monkeypatch):

@@ -11,7 +11,6 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.formats import LAYOUT_FORMAT, PACKED_FORMAT, VIEWS_FORMAT
 from flowlog.streams.stored.positions import TaskPosition, decode_position, encode_position
 from tests.e2e.running_worker import RunningWorker, producing
 
@@ -67,11 +66,10 @@ def test_the_commits_of_200_views_fit_once_they_may_be_compressed():
     for name in view_names(200):  # Each view's filter has let another record through last.
         sent[f"analytics-{name}-join-1-left-repartition"] = 18 * 10**11 + rng.randrange(60_000)
         sent[f"analytics-{name}-join-1-right-repartition"] = 18 * 10**11
-    position = TaskPosition(sent=sent, stores=("orders", "customers"), format=PACKED_FORMAT)
+    position = TaskPosition(sent=sent, stores=("orders", "customers"))
     position = replace(position, routed={"orders": {0: 5}})
     assert len(metadata := encode_position(position)) < KAFKA_LIMIT - 300
     assert decode_position(metadata) == position
-    assert "analytics" in encode_position(replace(position, format=LAYOUT_FORMAT))
     assert "orders" in encode_position(replace(position, sent={})), "a short commit stays readable"
 
 
@@ -79,16 +77,13 @@ def test_the_commit_of_400_gathered_views_fits_once_its_names_are_abbreviated():
     [part] = (part for part in wide_app(1)[0].topology().sub_topologies if part.exchanges)
     suffixes = [node.name.removeprefix(view_names(1)[0]) for node in part.stores[1:]]
     stores = tuple(sorted(view + suffix for view in view_names(400) for suffix in suffixes))
-    position = TaskPosition(stores=stores, exchanges=("a b", "a b 1", "é"), format=VIEWS_FORMAT)
+    position = TaskPosition(stores=stores, exchanges=("a b", "a b 1", "é"))
     assert len(metadata := encode_position(position)) < KAFKA_LIMIT - 500
     assert decode_position(metadata) == position
-    earlier = replace(position, format=PACKED_FORMAT)
-    assert len(encode_position(earlier)) > KAFKA_LIMIT
-    assert decode_position(encode_position(earlier)) == earlier
 
 
 def test_a_commit_of_just_the_limit_leaves_room_for_a_clients_last_byte():
-    position = TaskPosition(stores=("",), format=PACKED_FORMAT)
+    position = TaskPosition(stores=("",))
     name = "t" * (KAFKA_LIMIT - len(encode_position(position)))
     assert len(encode_position(replace(position, stores=(name,)))) < KAFKA_LIMIT
 

@@ -188,7 +188,6 @@ def test_a_signal_stops_the_worker(monkeypatch, given, variable, bootstrap):
         access=HttpSettings(),
         transport=None,
         open_pages=ANY,
-        is_alone=False,
         backlog=None,
     )
     [stop] = mocks.Worker().run.call_args.args

@@ -135,9 +135,9 @@ class NetworkAdmin(MemoryAdmin):
         self._ask(group)
         return super().describe_group(group)
 
-    def commits(self, group, parts=None):
+    def commits(self, group, parts=None, **options):
         self._ask(group)
-        return super().commits(group, parts)
+        return super().commits(group, parts, **options)
 
     def open_reader(self, *, is_strict=False, is_sparse=False):
         return NetworkReader(self._transport)

@@ -2,13 +2,11 @@
 
 from contextlib import closing
 
-import msgspec
 import pytest
 
 import flowlog as fl
 from flowlog.streams.queries.query import Query, read_page
 from flowlog.streams.runtime.steps import store_writer
-from flowlog.streams.state.store import StorePosition
 from tests.streams.simulation.test_repartition import Story
 
 HOUR_MS = 3_600_000
@@ -86,14 +84,3 @@ def test_a_commit_of_an_earlier_release_may_have_deleted_windows(story, monkeypa
         assert complete_since(story) == {2}
     send_at(story, 6)
     assert complete_since(story) == {2}
-
-
-def test_an_earlier_release_reads_a_stores_position_and_drops_what_it_does_not_know():
-    fields = [(field.name, field.type) for field in msgspec.structs.fields(StorePosition)]
-    earlier = msgspec.defstruct("Earlier", fields[:11], array_like=True)
-    read = msgspec.msgpack.decode(
-        msgspec.msgpack.encode(StorePosition(7, expiry_ms=-1)), type=earlier
-    )
-    assert msgspec.msgpack.decode(
-        msgspec.msgpack.encode(read), type=StorePosition
-    ) == StorePosition(7)

@@ -22,7 +22,7 @@ FOLD = Fold("sum", lambda total, n: total + n if n else Tombstone, int, merge=ad
 
 
 class Logged:
-    """A table, its changelog, and the changelog that 0.2.0 would have written."""
+    """A table, its changelog, and the changelog in which each session has the key of its row."""
 
     def __init__(self, emit=ON_UPDATE):
         self.store, self.log, self.plain_log, self.now_ms = MemoryStore(), [], [], 0
@@ -31,14 +31,15 @@ class Logged:
             self.store, INT, FOLD, WINDOW, emit=emit, stream_time_ms=-1, on_failure=None
         )
 
-    def commit(self, *records, is_allowed=True):
+    def commit(self, *records, is_named=True):
         for key, number, time_ms in records:
             self.now_ms = max(self.now_ms, time_ms)
             self.table.process([(key, number, time_ms, None, self.now_ms)])
             self.table.advance(self.now_ms)
         flushed = self.table.flush()
         self.plain_log += flushed.changelog
-        self.form.write(flushed, self.now_ms, is_allowed=is_allowed, step_rows=2)
+        if is_named:
+            self.form.write(flushed, self.now_ms)
         self.log += flushed.changelog
         self.store.write(flushed.changes, StorePosition())
         self.table.written(self.now_ms)
@@ -82,7 +83,7 @@ def test_standbys_and_feeds_get_the_same_sessions_whatever_compaction_removes(em
     for number in range(150):
         times = (max(0, logged.now_ms + pick.randint(-12, 5)) for _ in range(pick.randint(1, 4)))
         records = [(pick.choice([b"a", b"b"]), pick.randint(0, 15), ms) for ms in times]
-        logged.commit(*records, is_allowed=number % 50 < 40)
+        logged.commit(*records, is_named=number >= 20)  # A changelog may begin with plain records.
         if pick.random() < 0.3:
             missed, read_count = compacted(logged.log[read_count:]), len(logged.log)
             for part in missed[: (cut := pick.randint(0, len(missed)))], missed[cut:]:
@@ -92,14 +93,3 @@ def test_standbys_and_feeds_get_the_same_sessions_whatever_compaction_removes(em
             reader.forget_closed(2 * WINDOW.wait_ms)
             assert latest(seen) == latest(logged.plain_log)
     assert any(NEW_ROWS in key for key, _, _ in logged.log)
-    assert not logged.form.has_rows
-    assert latest(logged.log) == latest(logged.plain_log)
-
-
-def test_a_store_that_an_earlier_standby_has_written_is_recognised():
-    logged, earlier = Logged(), MemoryStore()
-    logged.commit((b"k", 1, 7))
-    [(key, value, time_ms)] = logged.log
-    earlier.write([(span_store_key_of_changelog(key), pack_value(time_ms, value))], StorePosition())
-    assert SessionLog(WINDOW.wait_ms, earlier).is_misread
-    assert not SessionLog(WINDOW.wait_ms, logged.store).is_misread

@@ -41,7 +41,7 @@ def check_flaws(graph: Graph, topology: Topology | None, app: str) -> Iterator[F
     if not views and topology is not None:
         loaded = load_app(app)
         code = NewCode(loaded.topology(), is_exactly_once=loaded.processing != "at_least_once")
-        views = unasked_flaws(topology, code, has_format=True)
+        views = unasked_flaws(topology, code)
     for view in views:
         if view.hint:
             message = f"view {view.name} may show rows that were never true, because {view.reason}"

@@ -22,8 +22,8 @@ NotFinite = tuple[int, int, int, Any]
 
 _INFINITIES: Final = (inf, -inf)
 _UNCOUNTED: Final = (
-    "a sum or mean stays NaN although its row with %s has changed: a release before 0.3.0 added that"
-    " row, and did not keep the sum of the others. To recompute the table, raise the app's version="
+    "a sum or mean stays NaN although its row with %s has changed: the stored state lacks the"
+    " sum of the other rows. To recompute the table, raise the app's version="
     " and run flowlog app rebuild APP"
 )
 

@@ -19,7 +19,6 @@ from flowlog.client.bounded import read_records
 from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import ids_differ
-from flowlog.streams import formats
 from flowlog.streams.control.checks.open_calls import with_waiting_records
 from flowlog.streams.control.checks.start_checks import next_definition
 from flowlog.streams.control.logs.app_logs import record_definition
@@ -28,8 +27,7 @@ from flowlog.streams.control.resources.inventory import Inventory, filled_topics
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import move_command
 from flowlog.streams.stored.changelog import INPUTS_KEY, Inputs, decode_inputs
-from flowlog.streams.stored.positions import PLAIN_BYTES_MAX, TaskPosition, encode_position
-from flowlog.streams.topology.graph.names import INBOX
+from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.row_paths import has_scans
@@ -41,7 +39,7 @@ log: Final = logging.getLogger("flowlog.streams.start")
 class ChangelogEnd:
     """A task's input offsets and event time, as recovered from one partition of a changelog.
 
-    inputs: as of the table's last change; empty in format 1.
+    inputs: as of the table's last change; empty if the changelog does not say.
     time_ms: the latest timestamp of its rows.
     """
 
@@ -90,7 +88,7 @@ def recover_offsets(
         for part in positions
     }
     metadata = {
-        part: _encoded(replace(position, definition=ids[part], commit_number=now_ms))
+        part: encode_position(replace(position, definition=ids[part], commit_number=now_ms))
         for part, position in positions.items()
     }
     try:
@@ -105,19 +103,6 @@ def recover_offsets(
         topology.app,
         ", ".join(sorted({part.topic for part in positions})),
     )
-
-
-def _encoded(position: TaskPosition) -> str:
-    """The commit metadata for a recovered position, compressed if it is too long.
-
-    No earlier worker is left, so the newer format can be used at once.
-    """
-    position = replace(position, reads=formats.NEWEST_FORMAT)
-    if len(plain := encode_position(position)) < PLAIN_BYTES_MAX:
-        return plain
-    has_views = INBOX in position.stores
-    number = formats.VIEWS_FORMAT if has_views else formats.PACKED_FORMAT
-    return encode_position(replace(position, format=max(position.format, number)))
 
 
 def may_resume(sub_topology: SubTopology) -> bool:

@@ -19,7 +19,6 @@ from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.control.creating import create
 from flowlog.streams.control.segment_sizes import fit_segment_sizes
 from flowlog.streams.errors import StateError
-from flowlog.streams.formats import CALLS_FORMAT
 from flowlog.streams.operators.event_sourcing.command_records import is_event, is_replayed
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.open_calls import StoredRecord, decode_call, stranded
@@ -74,7 +73,6 @@ def with_waiting_records(
                 completed[part],
                 calls={**completed[part].calls, step: calls},
                 settled=dict.fromkeys(topics, 0),
-                format=CALLS_FORMAT,
             )
     return completed
 

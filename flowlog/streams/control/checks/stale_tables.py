@@ -30,7 +30,6 @@ OTHER_CODE: Final = "it has rows that earlier code computed"
 OTHER_DEPENDENCIES: Final = "it has rows that were computed with an earlier constant or helper"
 OTHER_TIMES: Final = "it has records at the times of an earlier ts="
 MISSED_RECORDS: Final = "it lacks records that the app read without it"
-COUNTED_HOPS: Final = "an earlier release counted each of its hopping windows several times"
 
 
 def logged_stale(inventory: Inventory) -> dict[str, Staleness]:
@@ -47,19 +46,11 @@ def logged_stale(inventory: Inventory) -> dict[str, Staleness]:
 def still_stale(topology: Topology, inventory: Inventory, now: Definition) -> dict[str, Staleness]:
     """The tables that were stale before this code, and stay so."""
     logged = logged_stale(inventory)
-    last = inventory.last_logged
-    stale = {}
-    for _, node in topology.stores():
-        if node.name in logged and not _is_undone(topology, inventory, node, now):
-            stale[node.name] = logged[node.name]
-        elif (
-            last.stale is None
-            and node.name in last.stores
-            and node.time.groups_own_hops
-            and _progress(topology, inventory, node) != 0
-        ):
-            stale[node.name] = Staleness(COUNTED_HOPS)
-    return stale
+    return {
+        node.name: logged[node.name]
+        for _, node in topology.stores()
+        if node.name in logged and not _is_undone(topology, inventory, node, now)
+    }
 
 
 def cleared_tables(topology: Topology, inventory: Inventory, now: Definition) -> set[str]:
@@ -134,7 +125,7 @@ def _is_undone(topology: Topology, inventory: Inventory, node: StoreNode, now: D
     if stale.reason == OTHER_DEPENDENCIES and not (
         stale.computed_by and stale.computed_by.used_code
     ):
-        return False  # 0.5.0 has recorded the constant in a form that cannot be compared.
+        return False  # The log does not say what the constant was.
     is_back = _has_same_functions(stale.computed_by, now.stores[node.name])
     return is_back and stale.progress == _progress(topology, inventory, node)
 

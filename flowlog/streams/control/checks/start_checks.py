@@ -96,6 +96,9 @@ def findings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
         return
     now = define(topology, inventory.topic_ids, inventory.definition)
     yield from _refusals(topology, inventory)
+    if inventory.has_partial_commits:
+        message = "the code cannot be compared with the stored state before that is migrated"
+        yield ChangeFinding("", message, hint="start the workers with unchanged code first")
     yield from (warnings := _warnings(topology, inventory, now))
     stale = still_stale(topology, inventory, now)
     named = {warning.subject for warning in warnings if warning.recomputes}
@@ -503,8 +506,8 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
 
 def _added(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     """Errors for new tables that are derived from old ones: they would only see later changes."""
-    if inventory.has_first_format:
-        return  # Its commits name too few tables; this is checked after the upgrade.
+    if inventory.has_partial_commits:
+        return  # A worker checks this after the migration.
     known = inventory.tables
     for _, node in topology.stores():
         if node.name in known or topology.changelog_of(node) in inventory.partition_counts:
@@ -654,11 +657,7 @@ def _was_removed(topology: Topology, inventory: Inventory, node: StoreNode) -> b
             has_run = definition.is_same_topic(changelog, changelog_id) is not False
         elif has_run:
             later_ids.add(definition.id)
-    return any(
-        position.definition in later_ids
-        for position in inventory.positions.values()
-        if isinstance(position.definition, str)
-    )
+    return any(position.definition in later_ids for position in inventory.positions.values())
 
 
 def _not_backfilled_in_order(

@@ -48,16 +48,12 @@ def sinks_to_clear(
 ) -> Iterator[ClearedSink]:
     """The sinks of tables, whose rows a reset deletes.
 
-    `definitions`: the app's log, oldest first. Those of 02b56778 name no outputs; the code does.
+    `definitions`: the app's log, oldest first. Where it lacks the outputs, the code has them.
     """
     app = inventory.app
     existing = inventory.partition_counts
     prefix = f"{name_and_version(app).name}-"
-    named = {
-        position.definition
-        for position in inventory.positions.values()
-        if isinstance(position.definition, str)
-    }
+    named = {position.definition for position in inventory.positions.values()}
     used = [definition for definition in definitions if definition.id in named] or definitions
     before = Definition(
         {name: store for definition in used for name, store in definition.stores.items()}

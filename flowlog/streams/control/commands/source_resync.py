@@ -155,7 +155,7 @@ def _wait(admin: Admin, source: DeclaredSource, report: Report) -> None:
     """
     log = ConnectorLog(admin, source.app)
     before = None
-    patience = Patience(admin.clock, source, "Do the workers run, and with this release?")
+    patience = Patience(admin.clock, source, "Do the workers run?")
 
     def work_left() -> str:
         nonlocal before

@@ -10,8 +10,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from flowlog.client.bounded import read_records
-from flowlog.streams.formats import EXTENDED_FORMAT
+from flowlog.streams.formats import FORMAT, LOG_FORMAT
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.dead_letters import Entry, ReplayLog
 from flowlog.streams.stored.versions import Versions
@@ -28,12 +27,11 @@ class VersionLog(ControlLog[Versions]):
         """`app`: the name without a version."""
         super().__init__(admin, f"{app}.versions", Versions, refuses_hidden=refuses_hidden)
         self.versions = Versions()
-        self.last_erasure = self.finished_upgrade_ms = 0
+        self.last_erasure = 0
 
     def take(self, offset: int, entry: Versions) -> None:
         self.versions = self.versions.take(entry)
         self.last_erasure = max(self.last_erasure, entry.erasure)
-        self.finished_upgrade_ms = max(self.finished_upgrade_ms, entry.finished_upgrade_ms)
 
     def refresh(self) -> Versions:
         return self.read().versions
@@ -43,12 +41,9 @@ class VersionLog(ControlLog[Versions]):
         self.append(entry)
         return self.refresh() == entry
 
-    def lock_out_earlier_releases(self, *, erasure: int = 0) -> None:
-        """Append an entry in a format that earlier releases refuse.
-
-        Every release follows this log, where an entry with the number 0 changes no version.
-        """
-        self.append(Versions(erasure=erasure), data_format=EXTENDED_FORMAT)
+    def note_erasure(self, number: int) -> None:
+        """Record an erasure that the erasure log must have. An entry with the number 0 changes no version."""
+        self.append(Versions(erasure=number))
 
 
 class LetterLog(ControlLog[Entry]):
@@ -70,27 +65,40 @@ class LetterLog(ControlLog[Entry]):
         self.replays = ReplayLog()
 
 
+class DefinitionLog(ControlLog[Definition]):
+    """The log of the definitions that an app has run with; see `topology.identity.definition`.
+
+    Its `format` is the app's. An entry without an id is no definition.
+    """
+
+    def __init__(self, admin: Admin, app: str) -> None:
+        super().__init__(admin, definition_topic(app), Definition)
+
+    @property
+    def definitions(self) -> tuple[Definition, ...]:
+        """Those that have been read, oldest first."""
+        return tuple(definition for definition in self.entries if definition.id)
+
+    def mark(self) -> None:
+        """Record that the app has today's format."""
+        self.append(Definition(), data_format=FORMAT)
+
+
 def read_definitions(admin: Admin, app: str) -> tuple[Definition, ...]:
-    """The definitions that the app has run with, oldest first; see `topology.identity.definition`."""
-    entries = ControlLog(admin, definition_topic(app), Definition).read().entries
-    return tuple(definition for definition in entries if definition.id)
+    """The definitions that the app has run with, oldest first."""
+    return DefinitionLog(admin, app).read().definitions
 
 
-def upgrade_time_ms(admin: Admin, app: str) -> int | None:
-    """When the app first ran with 0.2.0 or later; None unless it has run with 02b56778 before."""
-    ranges = admin.offset_ranges(admin.partitions([definition_topic(app)]))
-    upgraded_ms = None
-    was_earlier = False
-    for record in read_records(admin, ranges):
-        stores = msgspec.json.decode(record.value or b"{}", type=Definition).stores
-        if any(
-            store.outputs is None for store in stores.values()
-        ):  # Only later releases have them.
-            upgraded_ms = None
-            was_earlier = True
-        elif was_earlier and upgraded_ms is None:
-            upgraded_ms = record.timestamp_ms
-    return upgraded_ms
+class _UnnotedFailures(msgspec.Struct):
+    """An entry of the definition log that a migration writes."""
+
+    unnoted_until_ms: int = 0
+
+
+def unnoted_until_ms(admin: Admin, app: str) -> int | None:
+    """The time up to which the app may have skipped failing records without a note; None if it has not."""
+    entries = ControlLog(admin, definition_topic(app), _UnnotedFailures).read().entries
+    return max((entry.unnoted_until_ms for entry in entries), default=0) or None
 
 
 def record_definition(
@@ -102,7 +110,8 @@ def record_definition(
     """
     last = known[-1] if known else Definition()
     if definition.id and _logged_facts(last) != _logged_facts(definition):
-        ControlLog(admin, definition_topic(app), Definition).append(definition)
+        # Only a migration may raise the format of a log that has entries.
+        DefinitionLog(admin, app).append(definition, data_format=LOG_FORMAT if known else FORMAT)
 
 
 def _logged_facts(definition: Definition) -> object:
@@ -120,10 +129,3 @@ def read_stale_tables(admin: Admin, app: str) -> dict[str, Staleness]:
     if not definitions:
         return {}
     return definitions[-1].stale or {}
-
-
-def mark_partly_built(admin: Admin, app: str) -> None:
-    """Have workers of earlier releases refuse this version; see `EXTENDED_FORMAT`."""
-    ControlLog(admin, definition_topic(app), Definition).append(
-        Definition(), data_format=EXTENDED_FORMAT
-    )

@@ -20,7 +20,7 @@ from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import NewTopic, TopicIdentity
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.creating import SAFE_REPLICAS, on_new_topic
-from flowlog.streams.formats import EXTENDED_FORMAT, FORMAT, check_format
+from flowlog.streams.formats import FORMAT, LOG_FORMAT, check_format
 from flowlog.streams.ports import Admin
 
 log: Final = logging.getLogger("flowlog.streams.start")
@@ -35,7 +35,7 @@ _FORMAT_HEADER: Final = "flowlog.format"
 class ControlLog[E]:
     """A reader and writer of one control log, whose entries have type E. It is not thread-safe.
 
-    It is not thread-safe. Nothing connects until it is used, and a missing topic is an empty log.
+    Nothing connects until it is used, and a missing topic is an empty log.
 
     Its methods raise `ClientError`, and `NewerFormatError` for an entry of a later release.
     """
@@ -59,6 +59,8 @@ class ControlLog[E]:
         self.part = Partition(topic, 0)
         self.entries: list[E] = []
         self.next_offset = 0
+        self.format = 0
+        """The highest of its entries; 0 if it has none."""
         self._admin = admin
         self._kind = kind
         self._codec = codec
@@ -103,7 +105,7 @@ class ControlLog[E]:
             raise
         self.next_offset = max(self.next_offset, reader.left[self.part].start)
 
-    def append(self, *entries: E, data_format: int = FORMAT) -> None:
+    def append(self, *entries: E, data_format: int = LOG_FORMAT) -> None:
         """Append entries, and create the topic if necessary."""
         admin = self._admin
         headers = [(_FORMAT_HEADER, str(data_format).encode())]
@@ -141,7 +143,7 @@ class ControlLog[E]:
 
     def _start_over(self) -> None:
         self.close()
-        self.next_offset = 0
+        self.next_offset = self.format = 0
         self.forget()
 
     def _read(self) -> None:
@@ -163,12 +165,9 @@ class ControlLog[E]:
         for message in messages:
             if (offset := message.offset()) < self.next_offset:  # `read` has overtaken `poll`.
                 continue
-            if data_format := dict(message.headers() or ()).get(_FORMAT_HEADER):
-                check_format(
-                    data_format.decode(errors="replace"),
-                    f"topic {self.part.topic}",
-                    EXTENDED_FORMAT,
-                )
+            header = dict(message.headers() or ()).get(_FORMAT_HEADER) or b"%d" % LOG_FORMAT
+            check_format(header.decode(errors="replace"), f"topic {self.part.topic}", FORMAT)
+            self.format = max(self.format, int(header))
             try:
                 self.take(offset, self._codec.decode(message.value() or b"", type=self._kind))
             except msgspec.DecodeError as error:

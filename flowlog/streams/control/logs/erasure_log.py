@@ -77,7 +77,7 @@ class ErasureLog(ControlLog[Erasure | ErasureCut]):
                 tuple(max(offset, least.get(number, 0)) for number, offset in enumerate(offsets)),
             )
         # A reset deletes the commits, which also show that this log must exist.
-        self._versions.lock_out_earlier_releases(erasure=request.number)
+        self._versions.note_erasure(request.number)
         self.append(ErasureCut(request.number, self._admin.clock.now_ms(), ends))
 
 

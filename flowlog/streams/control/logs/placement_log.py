@@ -11,12 +11,11 @@ import msgspec
 
 from flowlog.client.offsets import Partition
 from flowlog.streams.ports import Admin, AdminTransaction
-from flowlog.streams.topology.graph.names import name_and_version, placement_topic
+from flowlog.streams.topology.graph.names import placement_topic
 from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.topology import Topology
 
-from .app_logs import VersionLog
 from .control_log import ControlLog
 from .stored_views import with_stored_plans
 
@@ -39,7 +38,6 @@ class PlacementLog(ControlLog[PlacementEntry]):
 
     def __init__(self, admin: Admin, app: str) -> None:
         super().__init__(admin, placement_topic(app), PlacementEntry)
-        self._versions = VersionLog(admin, name_and_version(app).name)
         self.forget()
 
     def take(self, offset: int, entry: PlacementEntry) -> None:
@@ -52,8 +50,7 @@ class PlacementLog(ControlLog[PlacementEntry]):
         self.splits: dict[Partition, int] = {}
 
     def prepare(self) -> None:
-        """Create the log, and lock out the releases that would ignore it."""
-        self._versions.lock_out_earlier_releases()
+        """Create the log."""
         self.append(PlacementEntry())
 
     def write(self, transaction: AdminTransaction, entry: PlacementEntry) -> None:

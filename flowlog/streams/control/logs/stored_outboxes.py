@@ -1,7 +1,7 @@
 """Finds out which of an app's outboxes are in use on its cluster; see `topology/passes/outboxes.py`.
 
-The commits of an aggregate's tasks name the outboxes that they write. An async step that is newer than these
-commits, or that an earlier release ran, stays in its aggregate's task until `startup/outboxes` moves it.
+The commits of an aggregate's tasks name the outboxes that they write. An async step whose outbox they
+do not name stays in its aggregate's task until `startup/outboxes` moves it.
 """
 
 from __future__ import annotations

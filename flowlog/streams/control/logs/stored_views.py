@@ -5,8 +5,8 @@ view has repartition topics, and only a gathered one has a changelog for staged 
 before its others. A reset deletes all of these, and a rebuild uses other names, so both let a view
 begin anew.
 
-Some clusters have an app's topics made in advance, or ACLs for each of them by name. If those were chosen
-for a release without gathered views, a new view is partitioned too.
+Some clusters have an app's topics made in advance, or ACLs for each of them by name. If those lack
+the topics of gathered views, a new view is partitioned too.
 """
 
 from __future__ import annotations

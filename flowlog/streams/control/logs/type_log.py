@@ -41,7 +41,7 @@ class TypeEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     key, value: see `PartType`. An entry without them withdraws the earlier one.
     is_table: the app has a table of the topic's name, so the topic has each version of its rows.
     enums: only in the entry without a topic. An app without internal topics has no definition for them.
-    steps: also only in that entry; see `step_names`. Releases up to 0.5.0 do not write them.
+    steps: also only in that entry; see `step_names`. An entry may lack them.
     """
 
     topic: str

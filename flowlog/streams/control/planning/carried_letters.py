@@ -31,7 +31,7 @@ from flowlog.streams.topology.upkeep.replay import steps_done
 from .rebuild_input import InputFacts
 
 _FILLED_BEFORE_RESET: Final = (
-    "an early release wrote it, and a backfill read its record before a reset"
+    "it names no version of the app, and a backfill read its record before a reset"
 )
 
 
@@ -157,7 +157,7 @@ class LetterCarrier:
             counts: the partition counts of both versions' topics.
         """
         old = letter.input
-        assert old is not None, "a letter of an early release cannot be carried"
+        assert old is not None, "a letter without its input cannot be carried"
         lacking = self._stores_from(failure) - _counted(failure) if failure else set()
         if self._is_missed(letter):
             lacking = self._stores_from(letter)

@@ -319,7 +319,7 @@ def _route_for(
         check_handover(topology, live, kept)
         _check_same_times(topology, live)
     except FlowlogError as error:
-        if error.code == "CANNOT_REBUILD" and not live.has_first_format:
+        if error.code == "CANNOT_REBUILD":
             return ChangeRoute("reset", f"flowlog app reset {live.app}", obstacle=error)
         return ChangeRoute("rebuild", rebuild_command(shown(tables)), kept, error)
     if unfit and topology.app == live.app and not any(finding.code for finding in change_findings):

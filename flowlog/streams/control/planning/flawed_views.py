@@ -18,11 +18,6 @@ _AT_LEAST_ONCE: Final = 'the app has processing="at_least_once"'
 _EXACTLY_ONCE: Final = (
     "remove that option. Records that a crash has counted twice stay in a view until it is rebuilt"
 )
-_UPGRADING: Final = "it waits for whole transactions only once the app's upgrade is finished"
-_FINISH_UPGRADE: Final = (
-    "that happens a day after the last worker was upgraded, or at your word. Earlier releases cannot"
-    " return then"
-)
 
 
 class NewCode(NamedTuple):
@@ -82,14 +77,11 @@ def flawed_views(
     return flawed
 
 
-def unasked_flaws(topology: Topology, code: NewCode, *, has_format: bool) -> list[FlawedView]:
-    """The flaws of a running app's views, except those with `partitioned=True`. Each view has one at most.
-
-    `has_format`: whether `TRANSACTIONS_FORMAT` has begun.
-    """
+def unasked_flaws(topology: Topology, code: NewCode) -> list[FlawedView]:
+    """The flaws of a running app's views, except those with `partitioned=True`. Each view has one at most."""
     if not any(step.in_view for step in all_steps(topology)):
         return []
-    app, version = name_and_version(topology.app)
+    version = name_and_version(topology.app).version
 
     def advise(stores: Sequence[str]) -> tuple[str, str]:
         views = {node.public_name for _, node in topology.stores() if node.name in stores}
@@ -97,12 +89,6 @@ def unasked_flaws(topology: Topology, code: NewCode, *, has_format: bool) -> lis
 
     kept = [node.name for _, node in topology.stores()]
     flawed = flawed_views(topology, code, kept, advise, "flowlog app plan then says what is left")
-    if not has_format:
-        command = f"flowlog app finish-upgrade {app}"
-        flawed += [
-            FlawedView(view, _UPGRADING, _FINISH_UPGRADE, command)
-            for view in topology.transactions.views
-        ]
     parts = (step.in_view for step in all_steps(topology) if step.in_view)
     named = {part.view for part in parts if part.is_partitioned}
     first = {flaw.name: flaw for flaw in reversed(flawed) if flaw.name not in named}

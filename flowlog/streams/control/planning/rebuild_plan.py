@@ -20,7 +20,7 @@ from flowlog.streams.control.checks.state_changes import event_problems, misread
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.control.resources.letters import refuse_unsent_commands
 from flowlog.streams.errors import StateError
-from flowlog.streams.refusals import RESET, unfinished_reset
+from flowlog.streams.refusals import RESET, not_migrated, unfinished_reset
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange, Versions, role_of
 from flowlog.streams.topology.analysis.upstream import looked_up_by
@@ -150,6 +150,8 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
         kept = stores_to_keep(topology, inventory, options.tables)
     else:
         kept = (_kept_by_held if options.kind == "promote" else _kept_in_rollback)(topology, facts)
+    if inventory.awaits_migration:
+        raise not_migrated(inventory.app)
     check_handover(topology, inventory, kept)
     missed = () if options.kind == "rebuild" else versions.missed
     missed += tuple(facts.input.missed(history_topics(topology, kept)))
@@ -346,12 +348,6 @@ def check_handover(topology: Topology, inventory: Inventory, kept: Collection[st
             raise reads_what_it_writes(topic)
     if inventory.is_resetting:
         raise unfinished_reset(live, inventory.moving_to)
-    if inventory.has_first_format:
-        raise StateError(
-            f"the state of {live} is that of an earlier release, which cannot hand over",
-            code="CANNOT_REBUILD",
-            hint="run the live version with this release first",
-        )
     if any(node.name in inventory.lost_definitions for _, node in topology.stores()):
         raise StateError(
             f"{definition_topic(live)} lacks the live version's definition: it is unknown whether"

@@ -20,9 +20,10 @@ from typing import Final
 
 from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.client.offsets import Partition
-from flowlog.streams.control.logs.app_logs import read_definitions
+from flowlog.streams.control.logs.app_logs import DefinitionLog
 from flowlog.streams.control.logs.reset_lock import read_attempts
 from flowlog.streams.control.logs.type_log import published_enums
+from flowlog.streams.formats import FORMAT
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import (
     NOTHING_READ,
@@ -81,6 +82,7 @@ class Inventory:
     changelog_ends: by store whose functions have changed or that is stale, the sum of its changelog's
         end offsets; needs the code.
     enums: those of the last worker to start; needs the code.
+    log_format: that of its definition log, or 0 if it has none; needs the code.
     """
 
     app: str
@@ -99,11 +101,18 @@ class Inventory:
     unaffected_groups: frozenset[str] = frozenset()
     changelog_ends: Mapping[str, int] = field(default_factory=dict)
     enums: Enums = field(default_factory=dict)
+    log_format: int = 0
 
     @property
-    def has_first_format(self) -> bool:
-        """Whether a worker has yet to convert the app's state; see `upgrade`."""
-        return any(position.format == 1 for position in self.positions.values())
+    def awaits_migration(self) -> bool:
+        """Whether no worker has migrated the app's commits yet; see `startup/migrating`."""
+        formats = (position.format for position in self.positions.values())
+        return max(formats, default=FORMAT) < FORMAT
+
+    @property
+    def has_partial_commits(self) -> bool:
+        """Whether its commits may lack tables and the definition until then; see `migrate_commit`."""
+        return self.awaits_migration and not all(at.format for at in self.positions.values())
 
     @property
     def is_resetting(self) -> bool:
@@ -257,6 +266,9 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
     unused = candidates - used - owners.keys()
     watched = set() if topology is None else own | set(topology.source_topics())
     described = admin.describe_topics(watched & counts.keys())
+    log = DefinitionLog(admin, app)
+    if topology is not None and reset_topic(app) not in counts:
+        log.read()
     inventory = Inventory(
         app,
         positions,
@@ -267,10 +279,11 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
         {} if topology is None else {name: owners[name] for name in used & owners.keys()},
         {name: identity.topic_id for name, identity in described.items()},
         frozenset(commits.fresh),
-        () if topology is None or reset_topic(app) in counts else read_definitions(admin, app),
+        log.definitions,
         frozenset({*named, *watched, definition_topic(app)} - counts.keys()),
         _moving_to(admin, app) if reset_topic(app) in counts else 0,
         {} if topology is None else find_left_connectors(admin, topology, counts),
+        log_format=log.format,
     )
     if topology is not None and enums_of_app(topology):
         enums = (

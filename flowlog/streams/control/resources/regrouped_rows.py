@@ -42,7 +42,7 @@ Ranges = Mapping[Partition, OffsetRange]
 def unaffected_groups(admin: Admin, topology: Topology, before: Definition) -> frozenset[str]:
     """The regrouped tables whose functions have changed, and whose states are still right."""
     changes = list(compare(before, define(topology, {}))) if before.stores else []
-    # The release 02b56778 recorded only the checksum of all the code.
+    # A definition may have only the checksum of all the code.
     changed = {change.store for change in changes if change.kind in ("row function", "code")}
     changed -= {change.store for change in changes if change.kind in ("form", "wiring")}
     regroupings = (regrouping_of(node) for _, node in topology.stores() if node.name in changed)

@@ -15,12 +15,13 @@ from flowlog.streams.control.creating import RECHECK_AFTER_S
 from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.ports import Admin
+from flowlog.streams.refusals import offsets_moved
 from flowlog.streams.serdes.first_keys import TwoSpellings
 from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import Topology, all_steps
 
-log: Final = logging.getLogger("flowlog.streams.upgrade")
+log: Final = logging.getLogger("flowlog.streams.start")
 
 
 def spelling_topic(app: str) -> str:
@@ -39,13 +40,25 @@ def keep_first_spelling(admin: Admin, topology: Topology) -> None:
     )
 
 
+def keep_spelling_of_first_tables(admin: Admin, topology: Topology, *, has_offsets: bool) -> None:
+    """Record the spelling of an app whose changelogs have format 1, and whose commits are gone.
+
+    Raises:
+        StateError: nobody has set its offsets, and these changelogs do not have them.
+    """
+    if not has_offsets:
+        message = f"{topology.app} has tables of an earlier release, but the group has no offsets"
+        raise offsets_moved(topology.app, message, topology.source_topics()[0])
+    keep_first_spelling(admin, topology)
+
+
 def choose_spelling(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     """Switch the app's key serdes to its spelling."""
     topic = spelling_topic(topology.app)
     serdes = _serdes(topology)
     is_first = topic in inventory.partition_counts
     is_just_converted = any(
-        position.format > 1 and not position.at_ms for position in inventory.positions.values()
+        position.format and not position.at_ms for position in inventory.positions.values()
     )
     if serdes and is_just_converted and not is_first:
         admin.clock.sleep(RECHECK_AFTER_S)  # This broker may not know the new topic yet.

@@ -1,7 +1,7 @@
 """Moves async steps between an aggregate's task and the tasks behind its outboxes.
 
-That is due after an upgrade from 0.5.0, and when new code changes the steps behind the events. A step's stores
-keep their changelogs and partitions, and its waiting calls keep their rows. So only the commits change, in one
+That is due when a step has run without its outbox, and when new code changes the steps behind the events.
+A step's stores keep their changelogs and partitions, and its waiting calls keep their rows. So only the commits change, in one
 request that the cluster refuses while the app has workers.
 
 Running workers leave their group for it together; see `runtime/jobs/outboxes.py`.
@@ -23,8 +23,9 @@ from flowlog.client.topics import NewTopic
 from flowlog.streams.control.creating import create, is_hidden, wait_for_ids
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.logs.stored_views import with_stored_plans
-from flowlog.streams.formats import OUTBOX_FORMAT
+from flowlog.streams.formats import FORMAT
 from flowlog.streams.ports import Admin, TopicPart
+from flowlog.streams.refusals import OLD_WORKERS_RUN
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.analysis.event_readers import event_readers, moved_readers
 from flowlog.streams.topology.compile import without_outboxes
@@ -79,7 +80,7 @@ def placed_with_outboxes(admin: Admin, code: Topology) -> Topology:
         raise ClientError(
             f"this code moves {listed(sorted(steps))} to other tasks of {topology.app}, because the steps"
             " behind an aggregate have changed, and other workers still run the earlier code",
-            code="OLD_WORKERS_RUN",
+            code=OLD_WORKERS_RUN,
             hint="stop them all once they have caught up; this worker then goes on",
             try_command=f"flowlog groups members {topology.app}",
             retriable=True,
@@ -131,9 +132,9 @@ def _commits_of_aggregates(topology: Topology, positions: Positions) -> list[Tas
 
 
 def _may_split(position: TaskPosition) -> bool:
-    """Whether no earlier release can start from a commit, and its task has no unfinished job."""
+    """Whether a commit is migrated, and its task has no unfinished job or command."""
     has_job = position.backfills or position.scans or position.due or position.unreported
-    return position.format >= OUTBOX_FORMAT and not has_job
+    return position.format == FORMAT and not (has_job or position.has_ids_by_command)
 
 
 def _moved_steps(topology: Topology, positions: Positions) -> set[str]:
@@ -253,7 +254,6 @@ def _part_of(task: SubTopology, olds: Sequence[TaskPosition]) -> TaskPosition:
         own_inputs=tuple(sorted({name for old in olds for name in old.own_inputs})),
         command_senders=tuple(sorted({name for old in olds for name in old.command_senders})),
         erasure=min(old.erasure for old in olds),
-        layouts=max(old.layouts for old in olds),
         scans=tuple({scan: None for old in olds for scan in old.scans if scan.table in stores}),
         due=tuple({due: None for old in olds for due in old.due if due.step in steps}),
         resync=min(old.resync for old in olds),

@@ -32,22 +32,21 @@ from flowlog.streams.control.planning.change_plan import doubts, problems
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
 from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
-from flowlog.streams.refusals import offsets_moved, rebuild_command
 from flowlog.streams.topology.graph.names import gather_topic, name_and_version
 from flowlog.streams.topology.topology import Topology
 
-from .key_spelling import choose_spelling, keep_first_spelling
-from .upgrade import upgrade
-from .view_rounding import choose_rounding, inexact_views
+from .key_spelling import choose_spelling, keep_spelling_of_first_tables
+from .migrating import migrate
+from .view_rounding import choose_rounding, warn_of_inexact_views
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
 
 def check_start(admin: Admin, topology: Topology) -> Inventory:
-    """Convert state of an earlier release, recover lost offsets, and compare the app with its state.
+    """Migrate the stored data, recover lost offsets, and compare the app with its state.
 
     Raises:
-        StateError, TopologyError: see `start_checks`, `offset_checks` and `upgrade`.
+        StateError, TopologyError: see `start_checks`, `offset_checks` and `migrating`.
         ClientError: the cluster does not respond, or refuses.
     """
     inventory = _inventory(admin, topology)
@@ -57,10 +56,9 @@ def check_start(admin: Admin, topology: Topology) -> Inventory:
     for problem in problems(topology, inventory):  # An app that is refused changes nothing.
         raise problem
     checked = inventory
-    if inventory.has_first_format:
-        upgrade(admin, topology)
+    if migrate(admin, topology, inventory):
         inventory = _inventory(admin, topology)
-    elif not inventory.positions and _start_without_commits(admin, topology, inventory):
+    if not inventory.positions and _start_without_commits(admin, topology, inventory):
         inventory = _inventory(admin, topology)
     for problem in chain(
         () if inventory is checked else problems(topology, inventory),
@@ -90,15 +88,7 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     report_deleted_input(admin, topology, inventory)
     report_expired_deletes(admin, topology, inventory)
     report_empty_returned_sinks(admin, topology, inventory)
-    if views := inexact_views(topology):
-        log.warning(
-            "%s: round() of floats in %s works as in the earlier release that stored the rows, and"
-            " its last digit may differ from DuckDB's. To change that, raise version= and run: %s%s",
-            app,
-            ", ".join(views),
-            rebuild_command(views),
-            option,
-        )
+    warn_of_inexact_views(topology, option)
     if _gives_up_gathering(admin, topology, inventory):
         log.warning(
             "%s: the ACLs do not allow the topic %s, so new views are partitioned, and may show rows"
@@ -147,12 +137,8 @@ def _start_without_commits(admin: Admin, topology: Topology, inventory: Inventor
         return False
     if admin.positions(topology.app):  # Another worker is writing these rows.
         return True
-    is_first_format = not any(end.inputs for end in ends.values())
-    if is_first_format and not has_offsets:
-        message = f"{topology.app} has tables of an earlier release, but the group has no offsets"
-        raise offsets_moved(topology.app, message, topology.source_topics()[0])
-    if is_first_format:
-        keep_first_spelling(admin, topology)
+    if not any(end.inputs for end in ends.values()):
+        keep_spelling_of_first_tables(admin, topology, has_offsets=has_offsets)
     elif not has_offsets:
         recover_offsets(admin, topology, inventory, ends)
     return True

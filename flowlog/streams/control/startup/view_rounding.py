@@ -2,21 +2,27 @@
 
 The *definition log* is a topic that records what the stored state depends on in the app's code. There, the
 stores of a view that rounds exactly have the fact `ExactRounding`. A reset or a rebuild begins another log.
+The stores of releases up to 0.4.0 lack that fact.
 """
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
 from collections.abc import Collection, Mapping
+from typing import Final
 
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.ports import Admin
+from flowlog.streams.refusals import rebuild_command
 from flowlog.streams.topology.graph.names import application_id, changelog_topic, name_and_version
 from flowlog.streams.topology.graph.nodes.base import ViewRounding
 from flowlog.streams.topology.graph.wiring import ExactRounding
 from flowlog.streams.topology.identity.definition import StoreDefinition, define
 from flowlog.streams.topology.topology import Topology
+
+log: Final = logging.getLogger("flowlog.streams.start")
 
 
 def choose_rounding(admin: Admin, topology: Topology, inventory: Inventory) -> None:
@@ -41,10 +47,18 @@ def choose_rounding(admin: Admin, topology: Topology, inventory: Inventory) -> N
             rounding.is_exact = False
 
 
-def inexact_views(topology: Topology) -> list[str]:
-    """The views to which `choose_rounding` has given the earlier rounding."""
+def warn_of_inexact_views(topology: Topology, option: str) -> None:
+    """Name the views that keep the earlier rounding. `option`: see `ClientSettings`."""
     parts = (node.in_view for _, node in topology.stores() if node.in_view)
-    return sorted({part.view for part in parts if not part.rounding.is_exact})
+    if views := sorted({part.view for part in parts if not part.rounding.is_exact}):
+        log.warning(
+            "%s: round() of floats in %s works as in the earlier release that stored the rows, and"
+            " its last digit may differ from DuckDB's. To change that, raise version= and run: %s%s",
+            topology.app,
+            ", ".join(views),
+            rebuild_command(views),
+            option,
+        )
 
 
 def _is_exact(names: Collection[str], stored: Mapping[str, StoreDefinition]) -> bool:

@@ -28,14 +28,14 @@ from flowlog.streams.control.checks.state_changes import earlier_list_paths, is_
 from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.control.commands.rebuild.new_failures import prepare_failure_topic
 from flowlog.streams.control.creating import RECHECK_AFTER_S, wait_for_ids
-from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions, record_definition
+from flowlog.streams.control.logs.app_logs import read_definitions, record_definition
 from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.control.logs.type_log import publish_types
 from flowlog.streams.control.startup.starting import check_start
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, Committed
 from flowlog.streams.refusals import replaced
-from flowlog.streams.topology.graph.names import calls_topic, failure_topic, name_and_version
+from flowlog.streams.topology.graph.names import calls_topic, failure_topic
 from flowlog.streams.topology.identity.definition import Definition
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.row_paths import migrations_id
@@ -107,12 +107,6 @@ class AppTopics:
         self.may_migrate = bool(self.migrations_id) and (
             not inventory.positions or is_migrating(topology, inventory.positions)
         )
-        has_sinks = any(
-            connector.kind == "sink" and connector.is_table for connector in topology.connectors
-        )
-        if self.may_migrate and inventory.positions and has_sinks:
-            # A worker that has only a sink reads no commit, and so would not see their format.
-            VersionLog(admin, name_and_version(topology.app).name).lock_out_earlier_releases()
         self._definitions: dict[str, Definition | None] = {
             logged.id: logged for logged in (*inventory.definitions, definition)
         }

@@ -48,7 +48,7 @@ STATE: Final = "flowlog.state"
 REPLAYED: Final = "flowlog.replayed"
 """On its way through the app, an event that was read from the topic and not just decided."""
 ID_BY_COMMAND: Final = "flowlog.id-by-command"
-"""On an event that was decided while a worker of 0.5.0 could return, and on the replayed events of such workers."""
+"""On an event whose `ctx.id` goes by its command's offset."""
 CAUSE: Final = "flowlog.cause"
 """In a repartition topic, the event that a record comes from. For both, see `runtime/results/event_causes.py`."""
 

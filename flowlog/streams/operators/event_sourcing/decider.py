@@ -33,7 +33,7 @@ from msgspec.structs import replace
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import Reject, StateError
-from flowlog.streams.formats import FORMAT, NewerFormatError
+from flowlog.streams.formats import STATE_FORMAT, NewerFormatError
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.rows import LEFT, OnFailure, Record
 from flowlog.streams.operators.steps.state_maps import StateMaps
@@ -84,7 +84,7 @@ class Snapshot(NamedTuple):
 
 def _unpack(stored: bytes) -> Snapshot:
     stored_format, version, command_offset, oldest_id_ms = _HEAD.unpack_from(stored)
-    if stored_format > FORMAT:
+    if stored_format > STATE_FORMAT:
         raise NewerFormatError("the state of an aggregate", stored_format)
     return Snapshot(version, command_offset, oldest_id_ms, stored[_HEAD.size :])
 
@@ -92,7 +92,7 @@ def _unpack(stored: bytes) -> Snapshot:
 SNAPSHOTS: Final[Serde[Snapshot]] = Serde(
     "snapshot",
     Snapshot,
-    lambda snapshot: _HEAD.pack(FORMAT, *snapshot[:3]) + snapshot.state,
+    lambda snapshot: _HEAD.pack(STATE_FORMAT, *snapshot[:3]) + snapshot.state,
     _unpack,
     is_immutable=True,
 )

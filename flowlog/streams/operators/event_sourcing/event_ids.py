@@ -4,7 +4,7 @@ A *chain* is a command, its events, the commands that process managers send for 
 The *causation id* is the id of the event for which a command was sent. The *correlation id* is the
 same in a whole chain.
 
-**Boundary:** users store these ids, and events of 0.5.0 and before get theirs when they are read.
+**Boundary:** users store these ids, and an event that was stored without one gets it when it is read.
 What is hashed must never change.
 """
 
@@ -59,7 +59,7 @@ def event_id(
 
 
 def missing_ids(message: Any, headers: Mapping[str, Any]) -> list[tuple[str, bytes]]:
-    """The headers that a record of the events topic lacks if an earlier release wrote it."""
+    """The headers for a record of the events topic that was stored without an id."""
     if EVENT_ID in headers:
         return []
     version = int(headers[VERSION])

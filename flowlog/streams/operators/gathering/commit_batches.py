@@ -8,7 +8,7 @@ carries rows of:
 
 An `Exchange` stands for the repartition topic that a step would write if its view were partitioned.
 
-From `TRANSACTIONS_FORMAT` on, a task that reads a `TransactionalSource` appends the fields that have defaults
+A task that reads a `TransactionalSource` appends the fields that have defaults
 in `Load` and `Part`. They say which transaction each row belongs to, and how far the task has read.
 """
 

@@ -18,8 +18,7 @@ Suppose that rows are kept for 10 s and fit in memory, and that a commit follows
     14 s          b@13 c@14               b@13 c@14   a@8      the slot is reused, with no delete
 
 A pack cannot be found by a record's key. So a batch that may have to leave memory is stored as
-*single rows* instead, of which a scan reads only the times that it needs. Releases up to 0.2.0 have
-only this form.
+*single rows* instead, of which a scan reads only the times that it needs.
 
     key length, uint32 | key … | side, uint8 | timestamp ms, int64 | sequence, uint64  ->  the value
 
@@ -295,12 +294,12 @@ class JoinBuffer:
             1 + len(batch.rows) for batch in self._surplus_packs(kept_rows, step_rows)
         )
 
-    def has_work_left(self, *, packs: bool) -> bool:
+    @property
+    def has_work_left(self) -> bool:
         """Whether it needs another commit, even without input."""
-        is_unpacking = not packs and self.pack_count > 0
-        return self._is_behind or is_unpacking or self._sweep is not None or bool(self._deletes)
+        return self._is_behind or self._sweep is not None or bool(self._deletes)
 
-    def flush(self, flushed: Flushed, *, packs: bool, kept_rows: int, step_rows: int) -> None:
+    def flush(self, flushed: Flushed, *, kept_rows: int, step_rows: int) -> None:
         """Add its changes. The packs beyond the latest `kept_rows` rows become single rows."""
         self._end_batch()
         puts: dict[bytes, tuple[int, bytes]] = {}
@@ -313,7 +312,7 @@ class JoinBuffer:
             else:
                 self._free_slot(batch)
         self._rewritten.clear()
-        packs &= self.cold_until_ms == -inf and self._batched_count <= kept_rows
+        packs = self.cold_until_ms == -inf and self._batched_count <= kept_rows
         first = len(self._batches)
         while first and not self._batches[first - 1].is_stored:
             first -= 1

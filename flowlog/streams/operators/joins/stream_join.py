@@ -330,22 +330,17 @@ class StreamJoin(Operator):
     def dirty_count(self) -> int:
         return sum(
             buffer.dirty_count(kept_rows=kept_rows, step_rows=self.step_rows)
-            for buffer, kept_rows in zip(self._buffers, self._packed_rows(), strict=True)
+            for buffer, kept_rows in zip(self._buffers, self._kept_rows(), strict=True)
         )
 
     def expired_count(self) -> int:
         return sum(buffer.expired_count for buffer in self._buffers)
 
-    @property
-    def has_new_layout(self) -> bool:
-        return any(buffer.pack_count for buffer in self._buffers)
-
     def flush(self) -> Flushed:
         """What changed in the buffer since the last flush; results were emitted before."""
         flushed = Flushed()
-        packs = self.may_use_new_layout
-        for buffer, kept_rows in zip(self._buffers, self._packed_rows(), strict=True):
-            buffer.flush(flushed, packs=packs, kept_rows=kept_rows, step_rows=self.step_rows)
+        for buffer, kept_rows in zip(self._buffers, self._kept_rows(), strict=True):
+            buffer.flush(flushed, kept_rows=kept_rows, step_rows=self.step_rows)
         return flushed
 
     def written(self, stream_time_ms: int) -> None:
@@ -353,8 +348,7 @@ class StreamJoin(Operator):
         for side, kept_rows in enumerate(self._kept_rows()):
             self._buffers[side].written(kept_rows=kept_rows, step_rows=self.step_rows)
             self._queues[side].trim(kept_rows)
-        packs = self.may_use_new_layout
-        self.is_expiring = any(buffer.has_work_left(packs=packs) for buffer in self._buffers)
+        self.is_expiring = any(buffer.has_work_left for buffer in self._buffers)
 
     def _kept_rows(self) -> list[int]:
         """How many rows each side may keep in memory.
@@ -363,10 +357,6 @@ class StreamJoin(Operator):
         """
         half = self.cache_entries // 2
         return [self.cache_entries - min(len(other), half) for other in reversed(self._buffers)]
-
-    def _packed_rows(self) -> list[int]:
-        """By side, how many rows may stay in packs. With -1, not even an empty pack stays."""
-        return self._kept_rows() if self.may_use_new_layout else [-1, -1]
 
     def _process_null(self, side: int, row: Row, results: list[Joined]) -> None:
         """Treat a row without a key as unmatched at once, and drop a row without a value."""

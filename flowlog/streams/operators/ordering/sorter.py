@@ -9,7 +9,7 @@ again when they are due, so the sorter keeps nothing between commits. The change
 
     timestamp ms, uint64 | key length, uint32 | key … | sequence, uint64  ->  the record, in MessagePack
 
-With `PACKED_FORMAT`, a commit stores many records as *packs* of such rows. A pack is opened and deleted
+A commit stores many records as *packs* of such rows. A pack is opened and deleted
 when its first row is due. Its rows that still wait at the next commit are then stored singly.
 
     0xff | first timestamp ms, uint64 | first sequence, uint64  ->  the rows in order, in MessagePack
@@ -269,8 +269,6 @@ class Sorter(Operator):
 
     def _packed(self, rows: list[_Stored]) -> tuple[list[_Stored], list[_Stored]]:
         """The rows that are stored singly, and the packs of the others."""
-        if not self.may_use_packed_format:
-            return rows, []
         # No pack may lie before one that was opened, so rows that are due stay single.
         first = bisect_left(rows, pack_timestamp(self._open_ms), key=_key_of)
         singles = rows[:first]

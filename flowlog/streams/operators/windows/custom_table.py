@@ -51,7 +51,7 @@ class CustomTable(WindowTable):
         for start_ms, end_ms in self._ends.items():
             _check_unchanged(fold.name, window, start_ms, end_ms)
         for start_ms in set(stored_starts(store)).difference(self._ends):
-            with suppress(Exception):  # A repartition by 0.2.0 took the end away.
+            with suppress(Exception):  # The function may fail for a window whose end is not stored.
                 self._note(start_ms, window.end_of(start_ms))
         # Windows expire as if all were of the longest size.
         longest = TumblingWindow(window.size_ms, window.grace_ms, window.retention_ms)

@@ -132,7 +132,7 @@ class HoppingRowsTable(WindowTable):
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         for row in rows:
             key, _, timestamp_ms, _, stream_time_ms = row
-            # An earlier release may have left records in flight that have other times.
+            # A stored record in flight may have a later time than its window's start.
             start_ms = timestamp_ms - timestamp_ms % self._window.every_ms
             if key is None:
                 self.dropped_count += 1

@@ -33,7 +33,7 @@ from .hopping_table import HoppingTable
 class PaneTable(HoppingTable):
     """One partition of a table that stores its open hopping windows as panes.
 
-    Until it may use panes, it is a `HoppingTable`. Once it has them, only `Panes.give_up_some` ends that.
+    Its store may also have whole windows, from code that could not use panes.
     """
 
     def __init__(self, *args: Any, panes: Panes, **options: Any) -> None:
@@ -67,16 +67,10 @@ class PaneTable(HoppingTable):
             yield first_key[:PREFIX_BYTES]
             begin = pane_prefix(level, start_ms + 1)
 
-    @property
-    def has_new_layout(self) -> bool:
-        return self._flushed_cursor is not None
-
     # Folding
 
     def _open_part(self, start_ms: int) -> dict[bytes, Entry]:
         if self._cursor is None:
-            if not self.may_use_new_layout:
-                return super()._open_part(start_ms)
             self._cursor = pack_start(0)
         self._open_windows(start_ms)
         return self._parts.setdefault(start_ms, {})

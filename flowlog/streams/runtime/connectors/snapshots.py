@@ -94,7 +94,7 @@ class _FirstRows:
 
     It tells that from the source's positions.
 
-    A source that began without `BACKLOG_POSITION`, as under release 0.2.0, is not waited for.
+    A source that began without `BACKLOG_POSITION` is not waited for.
     """
 
     def __init__(self, source: DeclaredSource) -> None:

@@ -19,16 +19,13 @@ from typing import Any, Final
 from flowlog.client.bounded import BoundedReader
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.control.checks.open_calls import records_without_step
-from flowlog.streams.formats import CALLS_FORMAT, SHARED_MESSAGES_FORMAT
 from flowlog.streams.losses import note_loss
 from flowlog.streams.runtime.steps.call_queue import CallQueue
 from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import OpenCalls, TaskPosition
-from flowlog.streams.topology.analysis.calls import may_share_messages
 from flowlog.streams.topology.graph.names import calls_topic
 from flowlog.streams.topology.graph.walks import steps_from
-from flowlog.streams.topology.topology import all_steps
 
 from .job import IsOver, Job, JobTools, Need
 
@@ -62,7 +59,6 @@ class OpenCallsHold(TaskHold):
         """Raises StateError if the code lacks a step that has waiting records."""
         calls = self.task.calls
         calls.may_store = self._may_store
-        calls.may_share_messages = lambda: self._job.may_share_messages
         calls.note_offsets(self.task.committed_offsets)
         names = {queue.node.name for queue in calls.queues}
         for step, stored in self._open.items():
@@ -217,11 +213,6 @@ class OpenCallsJob(Job[OpenCallsHold]):
         self._is_usable = (
             self.part.topic in session_context.topics.ids and tools.task_context.has_transactions
         )
-        steps = (step for step in all_steps(tools.task_context.topology) if step.concurrency)
-        self._wants_to_share = any(map(may_share_messages, steps))
-        self._has_format = self.may_share_messages = False
-        if self._is_usable:
-            self._ask_for_formats()
         self._reader: BoundedReader | None = None
         self._loading: Sequence[OpenCallsHold] = ()
         self._asked: Future[Mapping[Partition, int]] | None = None
@@ -230,19 +221,13 @@ class OpenCallsJob(Job[OpenCallsHold]):
     @property
     def may_store(self) -> bool:
         role = self._session_context.guard.role
-        return self._has_format and role.is_live and not role.drain_request
-
-    def _ask_for_formats(self) -> None:
-        allows = self._session_context.formats.allows
-        self._has_format = allows(CALLS_FORMAT)
-        self.may_share_messages = self._wants_to_share and allows(SHARED_MESSAGES_FORMAT)
+        return self._is_usable and role.is_live and not role.drain_request
 
     def join(self, task: Task, last: TaskPosition) -> OpenCallsHold:
         return OpenCallsHold(task, self, last)
 
     def poll(self, holds: Sequence[OpenCallsHold]) -> Sequence[OpenCallsHold]:
         if self._is_usable:
-            self._ask_for_formats()
             self._follow_end()
         self._loading = [hold for hold in self._loading if hold in holds]
         if not self._loading:

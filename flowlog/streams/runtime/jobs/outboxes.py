@@ -1,11 +1,10 @@
-"""Takes an app with aggregates to `OUTBOX_FORMAT`, once no worker of an earlier release can return.
+"""Ends the workers' sessions together, so that async steps can move to tasks of their own.
 
-Two things wait for that format:
+That needs an empty group; see `control/startup/outboxes.py`. Each aggregate's task says in its commits that its
+worker is ready. When all do, all workers end their sessions and start new ones.
 
-- `ctx.id` goes by the event, and not by its command's offset; see `results/record_ids.py`. A task changes over
-  at a commit that has all its commands, because an earlier worker may have made calls for undecided ones.
-- Async steps move to tasks of their own, which needs an empty group; see `control/startup/outboxes.py`. Each
-  task's commits say that its worker is ready. When all do, all workers end their sessions and start new ones.
+A task whose commit `has_ids_by_command` is not ready before it has decided all its commands. Calls may have been
+made for those, and must get the same `ctx.id` again; see `results/event_causes.py`.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from flowlog.streams.control.startup.outboxes import allowed_outboxes, warn_of_forbidden_outboxes
-from flowlog.streams.formats import OUTBOX_FORMAT
 from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
@@ -36,7 +34,7 @@ class OutboxHold(TaskHold):
         self.commands_topic = next((events.commands_topic for events in aggregates.values()), "")
         """Empty if the task has no aggregate."""
         is_new = bool(aggregates.keys() - {*last.stores})
-        self._has_event_ids = last.has_event_ids or is_new
+        self._has_ids_by_command = last.has_ids_by_command and not is_new
         self._readers = event_readers(task.sub_topology)
 
     def start(self) -> None:
@@ -48,34 +46,36 @@ class OutboxHold(TaskHold):
         last = self.task.committed_position
         is_same = last.awaits_outboxes == self._awaits_outboxes
         is_same &= last.event_readers == self._readers
-        return not is_same or (not self._has_event_ids and self._may_begin_event_ids)
+        return not is_same or self._has_ids_by_command != self._keeps_ids_by_command
 
     @property
     def _awaits_outboxes(self) -> bool:
-        return self._job.awaits_outboxes and not self.task.holds.is_filling
+        is_busy = self.task.holds.is_filling or self._has_ids_by_command
+        return self._job.awaits_outboxes and not is_busy
 
     @property
-    def _may_begin_event_ids(self) -> bool:
-        return self._job.has_format and self.task.progress.inputs[self.commands_topic].is_idle
+    def _keeps_ids_by_command(self) -> bool:
+        return (
+            self._has_ids_by_command and not self.task.progress.inputs[self.commands_topic].is_idle
+        )
 
     def position_fields(self) -> Mapping[str, Any]:
         if not self.commands_topic:
             return {}
-        has_event_ids = self._has_event_ids or self._may_begin_event_ids
         return {
-            "has_event_ids": has_event_ids,
+            "has_ids_by_command": self._keeps_ids_by_command,
             "awaits_outboxes": self._awaits_outboxes,
             "event_readers": self._readers,
         }
 
     def written(self) -> None:
         if self.commands_topic:
-            self._has_event_ids |= self.task.committed_position.has_event_ids
-            self.task.pipeline.ids.has_event_ids = self._has_event_ids
+            self._has_ids_by_command &= self.task.committed_position.has_ids_by_command
+            self.task.pipeline.ids.has_event_ids = not self._has_ids_by_command
 
 
 class OutboxJob(Job[OutboxHold]):
-    """The job that asks for `OUTBOX_FORMAT`, and ends the session when async steps can move."""
+    """The job that ends the session when async steps can move."""
 
     name = "the move of async steps"
 
@@ -84,7 +84,6 @@ class OutboxJob(Job[OutboxHold]):
         session_context = tools.session_context
         topology = tools.task_context.topology
         self._commands = {topics.commands for topics in topology.aggregate_topics()}
-        self.has_format = bool(self._commands) and session_context.formats.allows(OUTBOX_FORMAT)
         self._allowed = allowed_outboxes(session_context.admin, topology)
         warn_of_forbidden_outboxes(session_context.admin, topology, self._allowed)
         self._earliest_s = session_context.clock.monotonic_s()
@@ -96,7 +95,7 @@ class OutboxJob(Job[OutboxHold]):
     @property
     def awaits_outboxes(self) -> bool:
         """Whether this worker is ready to leave its group, so that async steps can move."""
-        if not (self._allowed and self.has_format):
+        if not self._allowed:
             return False
         guard = self._session_context.guard
         is_rebuilt = guard.versions.next or not guard.role.is_live
@@ -108,7 +107,6 @@ class OutboxJob(Job[OutboxHold]):
     def poll(self, holds: Sequence[OutboxHold]) -> Sequence[OutboxHold]:
         if not self._commands:
             return ()
-        self.has_format = self._session_context.formats.allows(OUTBOX_FORMAT)
         for hold in holds:
             if hold.commands_topic and hold.is_outdated:
                 hold.task.progress.needs_commit = True

@@ -239,9 +239,7 @@ class Replayer:
     def _infer_input(
         self, letter: Letter, source: Source, step: Node, message: LetterMessage | None
     ) -> StepInput:
-        """Work out the step's input for a letter of an earlier release, which has only the source
-        record.
-        """
+        """Work out the step's input for a letter that has only the source record."""
         assert message is not None, "it has a place"
         app = self._topology.app
         topic = source.node.topic
@@ -257,7 +255,7 @@ class Replayer:
         if is_generator or is_result or letter.field("exception") in _NOT_RAISED_BY_STEPS:
             raise _ObstacleError("the step may have emitted results for this record")
         if source.is_repartition and not source.route and not letter.field("timestamp"):
-            raise _ObstacleError(f"its key has the first format of {topic.name}")
+            raise _ObstacleError(f"it does not say which form its key of {topic.name} has")
         time_ms = message.timestamp()[1]
         if step is not source.node:
             nodes = [node for node, _ in routes(self._sub_topology, [source.node])]

@@ -13,22 +13,22 @@ from .erasure import ErasureJob
 from .failure_reports import ReportJob
 from .history import HistoryJob
 from .index import IndexJob
-from .layouts import LayoutJob
 from .migration import MigrationJob
 from .open_calls import OpenCallsJob
 from .outboxes import OutboxJob
+from .panes import PaneJob
 from .replay import ReplayJob
 from .resync import ResyncJob
 from .scheduler import JobTable
 from .transactions import TransactionJob
 from .unknown_loads import UnknownLoadsJob
 
-_FIRST: Final = OpenCallsJob, LayoutJob, DueResultsJob
+_FIRST: Final = OpenCallsJob, PaneJob, DueResultsJob
 
 JOBS: Final[JobTable] = {
     OpenCallsJob: (),
-    LayoutJob: (OpenCallsJob,),
-    DueResultsJob: (OpenCallsJob, LayoutJob),
+    PaneJob: (OpenCallsJob,),
+    DueResultsJob: (OpenCallsJob, PaneJob),
     MigrationJob: _FIRST,
     ErasureJob: (*_FIRST, MigrationJob),
     BackfillJob: (*_FIRST, MigrationJob, ErasureJob),

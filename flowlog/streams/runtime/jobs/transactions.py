@@ -21,7 +21,6 @@ from typing import Any, Final
 
 from flowlog.client.offsets import Partition
 from flowlog.streams.control.logs.source_progress import SourceProgress
-from flowlog.streams.formats import TRANSACTIONS_FORMAT
 from flowlog.streams.log_positions import LogPosition
 from flowlog.streams.runtime.tasks.holds import TaskHold
 from flowlog.streams.runtime.tasks.task import Task
@@ -52,9 +51,6 @@ class TransactionJob(Job[TaskHold]):
             and task_context.has_transactions
             and tools.has_connectors
         )
-        self._has_format = self._is_needed and self._session_context.formats.allows(
-            TRANSACTIONS_FORMAT
-        )
         self._sources: dict[str, SourceProgress] = {}
         self._other_version: TransactionWaits | None = None
         """What the other version of a rebuild has last committed; None until that is read."""
@@ -65,22 +61,14 @@ class TransactionJob(Job[TaskHold]):
     def join(self, task: Task, last: TaskPosition) -> TaskHold:
         plan = self._topology.transactions
         if task.sub_topology.exchanges:
-            return WaitingHold(task, self._topology, last, is_on=self._is_on(last))
+            return WaitingHold(task, self._topology, last, is_on=self._is_needed)
         if self._is_needed and plan.ways.keys() & task.sub_topology.topics:
-            return SourceHold(task, plan, is_on=self._has_format)
+            return SourceHold(task, plan)
         return TaskHold(task)
-
-    def _is_on(self, last: TaskPosition) -> bool:
-        return self._has_format or (self._is_needed and last.format >= TRANSACTIONS_FORMAT)
 
     def poll(self, holds: Sequence[TaskHold]) -> Sequence[TaskHold]:
         if not self._is_needed:
             return ()
-        if not self._has_format and self._session_context.formats.allows(TRANSACTIONS_FORMAT):
-            self._has_format = True
-            for hold in holds:
-                if isinstance(hold, SourceHold | WaitingHold):
-                    hold.turn_on()
         own = [hold for hold in holds if isinstance(hold, WaitingHold) and hold.frontiers]
         if not own:
             self.close()

@@ -185,7 +185,6 @@ class LockstepWorker:
             StateMemory(),
             0,
             is_lockstep=True,
-            is_alone=True,
             open_calls=lambda _: SteppedCalls(self._transport.machine),
             input_end=self.input_end,
         )

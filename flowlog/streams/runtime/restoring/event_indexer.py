@@ -3,7 +3,7 @@
 Queries find a key's events through that index; see `event_index`.
 
 It reads the topic beside the tasks, which never wait for it. The same loop builds an index that is
-missing, as after an upgrade or on a new disk.
+missing, as on a new disk.
 """
 
 from __future__ import annotations

@@ -7,7 +7,6 @@ when they open it and while they read:
   or compaction has passed the store.
 - The store has been behind for so long that compaction may have removed deletes which it needs.
 - A restore may start at a later offset, and the store would miss the deletes in between.
-- An earlier release has misread its records.
 
 A store of another changelog or cluster never gets here; see `StateCheck.claim`.
 """
@@ -88,13 +87,10 @@ class Follower:
         """
         store = self.store
         part = self.item.changelog
-        make_form = self.item.node.layout.log_form
         position = store.position()
         first = start_in(last_commit, position.changelog_id, part.number) if last_commit else 0
         self._renew(held, now_ms)
-        if make_form is not None and make_form(store).is_misread:
-            self._start_over("is of an earlier release", now_ms)
-        elif held.end < position.changelog_offset:
+        if held.end < position.changelog_offset:
             self._start_over(_COMMITS_LOST, now_ms, logging.WARNING)
         elif self._is_stale(now_ms) or first > position.changelog_offset:
             self._start_over("is too far behind to update", now_ms)

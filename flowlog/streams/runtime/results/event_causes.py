@@ -54,7 +54,7 @@ class EventCauses:
         if not is_old or (is_for_topic and records.REPLAYED in headers):
             return "event", headers[records.EVENT_ID].decode()
         if is_for_topic:
-            return None  # A worker of an earlier release may read the record, and go by its offset.
+            return None  # Behind that topic, its id goes by the record's offset there.
         return _carried(headers) if is_outbox_topic(topic) else self._command_of(message, headers)
 
     def _command_of(self, message: Any, headers: Mapping[str, Any]) -> Cause:

@@ -218,7 +218,7 @@ class WriteProgress:
             pages = yield from self._answer(request, [part.number], missing, pause_s)
             page = pages[part.number]
             is_written = page.commit_number >= commit.position.commit_number
-            if is_written or page.position.get(str(part), 0) >= end:  # 0.5.0 names no commit.
+            if is_written or page.position.get(str(part), 0) >= end:  # A standby names no commit.
                 return
             missing = f"partition {part.number} of the table to be written"
             pause_s = _pause_s(started_s)

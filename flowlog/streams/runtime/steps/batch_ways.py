@@ -280,7 +280,7 @@ class ColumnWay(BatchWay):
     ) -> Mapping[int, Headers | None] | None:
         """See `Combiner.combine`. The table may drop records of erased keys, and those of the future."""
         pipeline = self._pipeline
-        if not pipeline.may_use_packed_format or batch.clocks[-1] > pipeline.time.wall_clock():
+        if batch.clocks[-1] > pipeline.time.wall_clock():
             return None
         seen = batch.without_keys(pipeline.old_records.erased_keys(table))
         return combiner.combine(seen, tells_lateness=sent.grace_ms != EVERYTHING)

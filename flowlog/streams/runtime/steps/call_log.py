@@ -116,7 +116,7 @@ class CallLog:
 
     # Writing. These methods raise anything for what cannot be stored.
 
-    def put_record(self, record: OpenRecord, *, may_share_message: bool) -> None:
+    def put_record(self, record: OpenRecord) -> None:
         """Have the next commit store a record with the results that it has."""
         key, values, timestamp_ms, cause, stream_time_ms, headers = record.row
         encoded = None
@@ -130,7 +130,7 @@ class CallLog:
         source = record.source
         if source is not None:
             message = ParkedMessage.of(cause, getattr(cause, "erasure_epoch", 0))
-            if may_share_message and source.stored_with != record.number:
+            if source.stored_with != record.number:
                 message.value_bytes = None
         stored = StoredRecord(
             key,

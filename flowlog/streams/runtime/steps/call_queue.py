@@ -98,7 +98,6 @@ class QueueRules:
 
     may_go_past: whether the task may go on, and commit, while the queue has records. It may not if
         the results meet a table, another branch or a loop, or while a job forbids storing records.
-    may_share_messages: whether a commit may store a message once for all its records.
     keeps_order: results leave in the order of their records, also across keys.
     keeps_groups: the results of one cause leave together, because a later `ctx.id` counts them.
     has_delayed_input: earlier steps hold its records back until a commit; see `Stage.delay_ms`.
@@ -106,7 +105,6 @@ class QueueRules:
     """
 
     may_go_past: Callable[[], bool] = lambda: False
-    may_share_messages: Callable[[], bool] = lambda: False
     keeps_order: bool = True
     keeps_groups: bool = False
     has_delayed_input: bool = False
@@ -451,7 +449,6 @@ class CallQueue(ABC):
 
     def _store_changes(self) -> bool:
         ids = self._tools.ids
-        may_share = self.rules.may_share_messages()
         try:
             # A message is stored with the last of its records, which usually stays longest.
             for record in reversed(self.records.values()):
@@ -464,7 +461,7 @@ class CallQueue(ABC):
                     record.id = ids.id_of(
                         record.row[ROW_MESSAGE], record.row[ROW_KEY], record.id_number
                     )
-                self.call_log.put_record(record, may_share_message=may_share)
+                self.call_log.put_record(record)
                 record.is_stored = True
         except Exception as error:  # A serde may raise anything.
             log.warning(_NOT_STORED, self.node.name, error, extra=RARELY)

@@ -143,8 +143,6 @@ class Pipeline:
         # What jobs set
         self.migrated: dict[str, Flushed] = {}
         """By store, the rows that a job such as a migration has converted, and that the next commit replaces."""
-        self.may_use_packed_format = False
-        """Whether all workers can read partial aggregates, so that it may write them to topics."""
         self.transactions: dict[str, TransactionInput] = {}
         """The topics whose records it takes one database transaction at a time, for gathered views."""
 

@@ -351,28 +351,18 @@ class OperatorStage:
     def _build_on(self, stores: Mapping[str, Store], now_ms: int) -> None:
         before = self.operator
         self.operator = self.node.build(replace(self._context, stores=stores, now_ms=now_ms))
-        self.operator.may_use_new_layout = before.may_use_new_layout
-        self.operator.may_use_packed_format = before.may_use_packed_format
         self.operator.join_time_ms = before.join_time_ms
         self.hold(held_ms=self.held_ms, end_ms=self.end_ms)
 
     @property
-    def has_new_layout(self) -> bool:
-        """See `Operator.has_new_layout`."""
-        return self.operator.has_new_layout or bool(self._log_form and self._log_form.has_rows)
-
-    @property
     def needs_commit(self) -> bool:
-        """Whether it has rows left to delete or to convert."""
-        has_names = self._log_form is not None and self._log_form.has_rows
-        return self.operator.is_expiring or (has_names and not self.operator.may_use_new_layout)
+        """Whether it has rows left to delete."""
+        return self.operator.is_expiring
 
     def to_log_form(self, flushed: Flushed) -> None:
         """See `LogForm.write`."""
         if self._log_form is not None:
-            is_allowed = self.operator.may_use_new_layout
-            step_rows = self.operator.step_rows
-            self._log_form.write(flushed, self.now_ms, is_allowed=is_allowed, step_rows=step_rows)
+            self._log_form.write(flushed, self.now_ms)
 
     def catch_up(self, stream_time_ms: int) -> None:
         """After `process`, in a flush: the earlier steps have emitted, so a time that trails moves on."""

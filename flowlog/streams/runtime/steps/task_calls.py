@@ -64,8 +64,6 @@ class TaskCalls:
         """The steps that run after several turns of the inputs, not after each."""
         self.may_store: Callable[[], bool] = lambda: False
         """Whether a commit may store records and results now; `jobs.open_calls` decides."""
-        self.may_share_messages: Callable[[], bool] = lambda: False
-        """See `QueueRules`; that job decides too."""
         self.leave_by_s = self._start_until_s = inf
         self._topology = topology
         self._sub_topology = sub_topology
@@ -113,7 +111,6 @@ class TaskCalls:
         )
         return QueueRules(
             may_go_past=lambda: goes_past and not queue.is_ahead and self.may_store(),
-            may_share_messages=lambda: self.may_share_messages(),
             keeps_order=needs_input_order(node) or not (node.has_store or node.options.independent),
             keeps_groups=is_counted and may_share_messages(node),
             has_delayed_input=input_delay_ms(node, writers) is not None,

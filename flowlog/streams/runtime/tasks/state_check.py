@@ -15,7 +15,9 @@ from msgspec import structs
 
 from flowlog.client.errors import ClientError
 from flowlog.client.topics import ids_differ, known_id
+from flowlog.migrations.stores import migrate_store
 from flowlog.streams.errors import StateError
+from flowlog.streams.formats import FORMAT
 from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Committed
 from flowlog.streams.refusals import (
@@ -30,6 +32,7 @@ from flowlog.streams.refusals import (
     unfinished_results,
     unfinished_scan,
     unknown_migration,
+    unmigrated_workers,
 )
 from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.state.entry import without_timestamp
@@ -53,8 +56,6 @@ from flowlog.streams.topology.identity.definition import (
 )
 from flowlog.streams.topology.identity.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import TaskId
-
-from .first_stores import adopt_first_store
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -120,18 +121,14 @@ class StateCheck:
 
         Raises:
             StateError: TOPIC_REPLACED, the offset is one of an older topic of that name.
-            ClientError: retriable; the worker has to start again, and convert the state.
+            ClientError: retriable; the worker has to start again, and may have to migrate the app.
         """
         positions = {}
         for part in parts:
             position = decode_position(part.metadata, part.offset)
             if position is not None:
-                if position.format == 1:
-                    raise ClientError(
-                        f"a worker of an earlier release has committed {part.topic}",
-                        code="OLD_WORKERS_RUN",
-                        retriable=True,
-                    )
+                if position.format < FORMAT:
+                    raise unmigrated_workers(self._topology.app, self._topology.app)
                 if position.placement > self._topology.placement.number:
                     raise ClientError(
                         f"{self._topology.app} was repartitioned after this worker had read"
@@ -208,15 +205,15 @@ class StateCheck:
     def claim(self, node: StoreNode, store: Store, partition: int) -> None:
         """Tie a store to its changelog; clear it if its state came from another one."""
         changelog_id = self._topic_ids.get(self._topology.changelog_of(node), "")
-        adopt_first_store(node, store, changelog_id, self._wall_clock())
+        migrate_store(node, store, changelog_id, self._wall_clock())
         position = store.position()
         cluster_id = self._cluster_id or position.cluster_id
         is_of_other_cluster = position.cluster_id not in ("", cluster_id)
         if known_id(position.changelog_id) != changelog_id or is_of_other_cluster:
             if position != StorePosition():
                 log.warning(
-                    "table %s, partition %d: the local state belongs to another cluster, a deleted"
-                    " changelog or an earlier release; restoring it from scratch",
+                    "table %s, partition %d: the local state is not known to come from its"
+                    " changelog; restoring it from scratch",
                     node.name,
                     partition,
                 )

@@ -169,7 +169,6 @@ class Task:
 
         # Facts for its commits
         self._stream_topics = topology.stream_topics()
-        self._has_repartitions = bool(plan.reads or plan.writes)
         self._acts_on_new_events = bool(plan.reads) and acts_on_new_events(topology, sub_topology)
 
         # Its steps
@@ -442,8 +441,6 @@ class Task:
             owner=owner,
             producer=producer,
             member=member,
-            reads_joint_watermarks=self._has_repartitions,
-            passes_origins=any(node.events for node in self.sub_topology.stores),
             acts_on_new_events=self._acts_on_new_events,
             exchanges=tuple(self.outputs.commit_batches.exchanges)
             if self.outputs.commit_batches

@@ -27,22 +27,16 @@ STALLED_S: Final = 10.0
 class SourceHold(TaskHold):
     """The hold of a task that sends a source's rows to the views. It holds nothing back."""
 
-    def __init__(self, task: Task, plan: TransactionPlan, *, is_on: bool) -> None:
+    def __init__(self, task: Task, plan: TransactionPlan) -> None:
         super().__init__(task)
         self._ways = {topic: plan.ways[topic] for topic in task.topics if topic in plan.ways}
-        self._is_on = is_on
         self._sent: tuple[InputOffset, ...] = ()
 
     def start(self) -> None:
-        if self._is_on:
-            self.turn_on()
-
-    def turn_on(self) -> None:
-        """Send positions and offsets from now on."""
         task = self.task
         pipeline = self.task.pipeline
         assert task.outputs.commit_batches is not None, "it writes exchanges"
-        self._is_on = task.progress.needs_commit = True
+        task.progress.needs_commit = True
         for topic, way in self._ways.items():
             task.outputs.commit_batches.sources |= dict.fromkeys(
                 way.exchanges, (topic, task.partition)
@@ -54,9 +48,7 @@ class SourceHold(TaskHold):
 
     def flush(self) -> None:
         task = self.task
-        if (
-            not self._is_on or task.progress.defers_watermarks
-        ):  # See `defer_watermarks`; a commit follows.
+        if task.progress.defers_watermarks:  # See `defer_watermarks`; a commit follows.
             return
         offsets = tuple(
             InputOffset(topic, task.partition, task.next_offsets.get(topic, 0))
@@ -94,18 +86,15 @@ class WaitingHold(TaskHold):
         if isinstance(inbox := self.task.pipeline.operator_stages[0].operator, Inbox):
             self._inbox = inbox  # A rebuild may leave it out.
             inbox.waiting.follow(dict.fromkeys(self._exchanges()))
-        if self._is_on:
-            self.turn_on()
+            if self._is_on:
+                self._let_views_wait(inbox)
 
-    def turn_on(self) -> None:
-        """Let the views wait from now on."""
+    def _let_views_wait(self, inbox: Inbox) -> None:
         task = self.task
         plan = self._topology.transactions
-        if self._inbox is None or self.frontiers is not None:
-            return
         left_out = {step.public_name for step in self._topology.off if step.has_store}
         views = {view: sources for view, sources in plan.views.items() if view not in left_out}
-        waiting = self._inbox.waiting
+        waiting = inbox.waiting
         names = self._exchanges()
         waiting.follow(
             {name: view if (view := plan.exchanges.get(name)) in views else None for name in names}

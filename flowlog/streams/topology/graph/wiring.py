@@ -83,10 +83,7 @@ class ViewSql(Fact):
 
 @dataclass(frozen=True)
 class ExactRounding(Fact):
-    """The fact that the store's view rounds floats as DuckDB does.
-
-    Releases up to 0.4.0 cannot do that.
-    """
+    """The fact that the store's view rounds floats as DuckDB does."""
 
     form = "the exact rounding of floats"
 

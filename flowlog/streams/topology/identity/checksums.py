@@ -1,6 +1,6 @@
 """Checksums of the bytecode of a step's own functions, which are a part of the id of a `Definition`.
 
-They are a stored format that all releases share, and some differences in them stop an app. Whether a
+They are a stored format, and some differences in them stop an app. Whether a
 table is stale is for `table_code` to say.
 """
 
@@ -35,7 +35,7 @@ _UNIT_MARK: Final = " in unit "
 def code_checksums(sub_topology: SubTopology) -> dict[str, list[str]]:
     """By store, checksums of its steps back to the previous stores.
 
-    The first includes its output topics, as the only checksum of 02b56778 does. The others leave out one
+    The first includes its output topics. The others leave out one
     topic or all, so that the same steps with other outputs have a checksum in common.
     """
     checksums = {}

@@ -106,8 +106,8 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
         tasks that write repartition topics.
     id: "STATE.ALL", a hash of what the stored state must fit and a hash of everything.
     inputs: by topic, the type that the app declares for its values.
-    stale: by store. It is no part of the id, and only the log's last entry counts. None in the
-        entries of releases up to 0.2.0.
+    stale: by store. It is no part of the id, and only the log's last entry counts. None if the
+        entry does not say.
     enums: see `enums_of_app`. They are no part of the id.
     """
 
@@ -262,7 +262,7 @@ def _remembering(old: StoreDefinition, new: StoreDefinition) -> StoreDefinition:
 
 def first_migration(old: StoreDefinition, new: StoreDefinition) -> str:
     """The id of the migration that takes the stored type; "" if there is none."""
-    if old.type is None:  # Releases up to 02b56778 recorded only the names of fields.
+    if old.type is None:  # Only the names of its fields are known.
         return next(
             (id_ for id_, form in new.migrations.items() if have_same_values(old.form, form)), ""
         )
@@ -332,7 +332,7 @@ def compare(before: Definition, now: Definition) -> Iterator[Change]:
 
 
 def has_comparable_code(old: StoreDefinition, new: StoreDefinition) -> bool:
-    """Whether `used_code` shows each edit. Releases up to 0.5.0 have recorded only hashes of bytecode."""
+    """Whether `used_code` shows each edit. A stored definition may have only hashes of bytecode."""
     shared = old.used_code.keys() & new.used_code.keys()
     return bool(shared) and all(
         are_comparable(old.used_code[name], new.used_code[name]) for name in shared

@@ -5,7 +5,6 @@ A *history* is the old records, in any order, that a source with `history=True` 
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Sequence
 
 from flowlog.streams.errors import TopologyError
@@ -20,7 +19,6 @@ from flowlog.streams.topology.graph.nodes import (
 from flowlog.streams.topology.graph.walks import (
     steps_from,
 )
-from flowlog.streams.windows.kinds import TumblingWindow
 
 from .compilation import Compilation
 
@@ -43,18 +41,11 @@ def _check_stores(stores: Sequence[StoreNode]) -> None:
                 continue
             is_its_input = node in steps_from(other) and not other.time.measures_gaps
             if not (is_its_input or other in steps_from(node) or _close_together(node, other)):
-                error = TopologyError(
+                raise TopologyError(
                     f"idle_close of {node.name} would move time ahead for {other.name} too",
                     code="IDLE_CLOSE_SHARED",
                     hint=f'give {node.name} its own time: read its input through .repartition(name="...")',
                 )
-                if not (_is_tumbling(node) and _is_tumbling(other)):
-                    raise error
-                warnings.warn(f"{error}. This is deprecated: {error.hint}", FutureWarning, 5)
-
-
-def _is_tumbling(node: Node) -> bool:
-    return isinstance(node.window, TumblingWindow)
 
 
 def _close_together(node: Node, other: Node) -> bool:

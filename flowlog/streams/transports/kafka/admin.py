@@ -159,8 +159,10 @@ class KafkaAdmin(ClusterLogs, Admin):
                 raise
             return None
 
-    def commits(self, group: str, parts: Collection[TopicPart] | None = None) -> list[Committed]:
-        entries = committed_entries(self._cluster, group, parts)
+    def commits(
+        self, group: str, parts: Collection[TopicPart] | None = None, *, is_stable: bool = False
+    ) -> list[Committed]:
+        entries = committed_entries(self._cluster, group, parts, is_stable=is_stable)
         return [
             Committed(entry.topic, entry.partition, entry.offset, entry.metadata)
             for entry in entries

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 
-from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
+from flowlog.client.errors import GROUP_NOT_EMPTY, TIMED_OUT, ClientError
 from flowlog.client.groups import GroupDetail, GroupMember
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.settings import ClientSettings
@@ -174,7 +174,12 @@ class MemoryAdmin(Admin):
         state = "stable" if memory_group.is_stable else "reconciling"
         return GroupDetail(group, state, "", memory_group.assignor, "", members)
 
-    def commits(self, group: str, parts: Collection[TopicPart] | None = None) -> list[Committed]:
+    def commits(
+        self, group: str, parts: Collection[TopicPart] | None = None, *, is_stable: bool = False
+    ) -> list[Committed]:
+        every = ((part.topic, part.number) for part in self.partitions(self._cluster.topics))
+        if is_stable and self._cluster.holders_of(group, parts or set(every)):
+            raise ClientError("an open transaction holds the offsets", code=TIMED_OUT)
         offsets = self._cluster.group(group).offsets
         return [commit for part, commit in offsets.items() if parts is None or part in parts]
 

@@ -8,7 +8,6 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
 from flowlog.streams.runtime.jobs.due_results import DueHold
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.testing.workers import Faults, WorkerSimulation
@@ -188,7 +187,6 @@ def test_timers_fire_in_steps_and_before_the_records_that_wait(kind, kills, monk
 def interrupted(monkeypatch):
     """An app that was stopped while it closed windows."""
     small_steps(monkeypatch)
-    monkeypatch.setenv(OLD_LAYOUTS, "1")  # Its sessions would have a format of their own.
     app = closing_windows(LONG_KEPT)
     with closing(WorkerSimulation(app, 0, faults=Faults(slows_workers=False))) as simulation:
         for topic, row in window_input():
@@ -199,14 +197,6 @@ def interrupted(monkeypatch):
         simulation.stop_workers()
         simulation.run_for(60)
         yield simulation
-
-
-def test_the_commit_has_a_format_that_earlier_releases_refuse(interrupted):
-    formats = {one.format for one in interrupted.admin.positions("app").values() if one.due}
-    assert formats == {4}
-    interrupted.start_workers(1)
-    interrupted.settle()
-    assert {one.format for one in interrupted.admin.positions("app").values()} == {2}
 
 
 def test_a_repartition_waits_for_the_rest(interrupted):

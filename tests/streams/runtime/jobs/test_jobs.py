@@ -13,7 +13,7 @@ from flowlog.streams.control.logs.resync import request_resyncs
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.query import Query
-from flowlog.streams.runtime.jobs.layouts import LayoutHold
+from flowlog.streams.runtime.jobs.panes import PaneHold
 from flowlog.streams.runtime.jobs.replay import ReplayHold
 from flowlog.streams.runtime.jobs.scheduler import Scheduler
 from flowlog.streams.runtime.jobs.table import JOBS
@@ -233,7 +233,7 @@ def progress_of(task):
         one if one.topic in task.external_topics else one.end_offset == END_UNKNOWN
         for one in fields["backfills"]
     ]
-    if task.holds.of(LayoutHold).holds_steps:
+    if task.holds.of(PaneHold).holds_steps:
         fields["rows"] = list(task.stores["hops"].scan(b"", None))
     return repr((task.id, [task.next_offsets.get(one) for one in task.external_topics], fields))
 

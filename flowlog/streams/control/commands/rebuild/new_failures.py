@@ -20,7 +20,7 @@ from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.control.checks.state_changes import unreadable_history
 from flowlog.streams.control.creating import create
-from flowlog.streams.control.logs.app_logs import read_definitions, upgrade_time_ms
+from flowlog.streams.control.logs.app_logs import read_definitions, unnoted_until_ms
 from flowlog.streams.control.logs.control_log import SETTINGS
 from flowlog.streams.control.planning.carried_letters import LetterCarrier
 from flowlog.streams.control.planning.rebuild_input import survey_input
@@ -41,8 +41,8 @@ log: Final = logging.getLogger("flowlog.streams.topics")
 KEPT_BYTES: Final = 1 << 30
 _APPENDED_AT_ONCE: Final = 5_000
 _UNNOTED: Final = (
-    "%s leaves out failing records from before the upgrade: %d. Probably %s has skipped them too, but"
-    " its earlier release did not note that. The new workers' logs name them"
+    "%s leaves out failing records from before its notes began: %d. Probably %s has skipped them too, but"
+    " it kept no notes of that then. The new workers' logs name them"
 )
 
 
@@ -263,7 +263,7 @@ class BuildFailures:
             return None
         if unreadable_history(self._topology, read_definitions(admin, live)):
             return None
-        return upgrade_time_ms(admin, live)
+        return unnoted_until_ms(admin, live)
 
     def _matches(self) -> Iterator[tuple[Letter, Letter | None]]:
         failures = (

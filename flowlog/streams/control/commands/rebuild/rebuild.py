@@ -32,7 +32,7 @@ from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.checks.returned_sinks import returned_sinks
-from flowlog.streams.control.logs.app_logs import VersionLog, mark_partly_built
+from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.logs.resync import wait_for_resyncs
 from flowlog.streams.control.logs.stored_views import for_rebuild
@@ -272,8 +272,6 @@ class Rebuild:
         if kind == "rebuild":
             self._delete(self._topology.app)
             self._skip_unused_input(plan)
-        if plan.kept or plan.deferred:
-            mark_partly_built(admin, self._topology.app)
         entry = versions.then(
             next=self.version,
             step="building",

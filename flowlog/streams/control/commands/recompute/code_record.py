@@ -66,7 +66,7 @@ class RecordFile:
         self._path = folder / f"{app}.json"
 
     def read(self) -> CodeRecord | None:
-        """The record; None for data that only `flowlog worker` or an earlier release has written."""
+        """The record; None for data that only `flowlog worker` has written."""
         try:
             return msgspec.json.decode(self._path.read_bytes(), type=CodeRecord)
         except FileNotFoundError, msgspec.DecodeError:

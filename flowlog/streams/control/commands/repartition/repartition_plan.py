@@ -17,7 +17,7 @@ from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.errors import StateError
 from flowlog.streams.partitioner import KeyPartitioner, partition_of
 from flowlog.streams.progress.routed_input import RECENT_KEYS
-from flowlog.streams.refusals import RESET, unfinished_reset
+from flowlog.streams.refusals import RESET, not_migrated, unfinished_reset
 from flowlog.streams.stored.versions import Versions, role_of
 from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.passes.input_routers import (
@@ -192,9 +192,11 @@ def _refuse_unready(facts: RepartitionFacts) -> None:
         if problem.code not in ("PARTITIONS_CHANGED", "NOT_COPARTITIONED", "RESET_UNFINISHED"):
             raise problem
     is_lost = not inventory.positions and any(facts.record_counts.values())
-    if is_lost or inventory.foreign_offsets or inventory.has_first_format:
+    if inventory.awaits_migration:
+        raise not_migrated(app)
+    if is_lost or inventory.foreign_offsets:
         raise _refusal(
-            f"the offsets of {app} are gone, or another program or an early release has set them",
+            f"the offsets of {app} are gone, or another program has set them",
             "run a worker once, which commits them; if it cannot start, reset the app",
         )
     read = topology.source_topics()

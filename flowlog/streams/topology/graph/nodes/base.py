@@ -103,7 +103,7 @@ class ViewRounding:
     All its steps share this object.
 
     A row must be retracted as it was added. So before a worker processes any, `choose_rounding`
-    switches a view with state of a release up to 0.4.0 to the rounding of those releases.
+    switches each view to the rounding of its stored state.
 
     is_exact: it rounds as DuckDB does.
     is_used: its query rounds floats.
@@ -653,8 +653,6 @@ class StoreNode(OperatorNode, ABC):
     """Whether its rows belong to keys, so that an erasure has to visit it."""
     has_user_keys = False
     """Whether its store has keys of a type that the user chose, and may change."""
-    uses_packed_format = False
-    """Whether its store may get rows of `PACKED_FORMAT`."""
     rename_advice = 'name="{}"'
     """What keeps the state that it had under another name."""
 
@@ -763,11 +761,6 @@ class StoreNode(OperatorNode, ABC):
     def log_form(self, context: StepContext) -> LogForm | None:
         make = self.layout.log_form
         return None if make is None else make(context.stores[self.name])
-
-    @property
-    def knows_new_layout(self) -> bool:
-        """Whether its store may get rows of `LAYOUT_FORMAT`."""
-        return self.layout.log_form is not None or self.uses_panes
 
     @property
     def panes(self) -> Panes | None:

@@ -87,10 +87,6 @@ class StreamJoinNode(FunctionNode, StoreNode):
     is_table = False
 
     @property
-    def knows_new_layout(self) -> bool:
-        return not self.keeps_versions
-
-    @property
     def input_serdes(self) -> Sequence[Serde[Any] | None]:
         return self.side_serdes
 

@@ -45,7 +45,7 @@ class SorterNode(StoreNode):
     kind = "sort"
     keyless_advice = "set a key in the producer, or with by"
     is_table = runs_ahead = False
-    emits_results = passes_on = uses_packed_format = True
+    emits_results = passes_on = True
 
     @property
     def sorted_by(self) -> Node | None:

@@ -1,10 +1,9 @@
-"""Converts an app's commits, changelogs and repartition topics from flowlog's oldest data format.
+"""Converts the commits, changelogs and repartition topics of f987fd9 to format 2.
 
-That is format 1, which `first_format` describes. It has a *stamp* on each repartitioned record:
+That release has format 1, which `first_format` describes. It has a *stamp* on each repartitioned record:
 a header by which readers drop duplicates.
 
-The first worker that finds such commits does it, before it joins the group. All of it is one transaction
-that only appends, so after a crash the data is as it was. Local stores are restored from the changelogs.
+All of it is one transaction that only appends, so after a crash the data is as it was.
 """
 
 from __future__ import annotations
@@ -12,17 +11,15 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from flowlog.client.bounded import read_records
-from flowlog.client.errors import ClientError
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.streams.control.creating import create, wait_for_ids
-from flowlog.streams.control.resources.inventory import kind_of
-from flowlog.streams.errors import StateError
-from flowlog.streams.ports import INTERRUPTED, Admin, AdminTransaction
-from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
-from flowlog.streams.stored.first_format import (
+from flowlog.errors import FlowlogError
+
+from .first_format import (
     FirstCommit,
     Source,
     Stamp,
@@ -31,17 +28,16 @@ from flowlog.streams.stored.first_format import (
     step_source,
     topic_source,
 )
-from flowlog.streams.stored.positions import TaskPosition, encode_position
-from flowlog.streams.topology.graph.names import changelog_topic
-from flowlog.streams.topology.graph.nodes import TableKeyNode
-from flowlog.streams.topology.graph.table_rows import change_serde
-from flowlog.streams.topology.topology import Topology
+from .stored_app import StoredApp
 
-from .key_spelling import keep_first_spelling
+if TYPE_CHECKING:
+    from flowlog.streams.ports import AdminTransaction
+    from flowlog.streams.topology.topology import Topology
 
-log: Final = logging.getLogger("flowlog.streams.upgrade")
+log: Final = logging.getLogger("flowlog.streams.start")
 
-OTHER_WORKER_WAIT_S: Final = 30.0
+_INPUTS_KEY: Final = b"\x00flowlog.inputs\x00"
+"""In a changelog of format 2, the key of the record that ends a commit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,56 +48,29 @@ class _Commit:
     metadata: FirstCommit
 
 
-def upgrade(admin: Admin, topology: Topology) -> None:
-    """Convert what the app has in format 1.
-
-    Raises:
-        ClientError: retriable while workers of that format run, or another worker converts it.
-        StateError: UPGRADE_BLOCKED.
-    """
-    app = topology.app
-    if admin.members(app):
-        raise ClientError(
-            f"{app} has state of an earlier release, whose workers cannot run beside this one",
-            code="OLD_WORKERS_RUN",
-            hint="stop them all; this worker then converts the state",
-            try_command=f"flowlog groups members {app}",
-            retriable=True,
-        )
-    try:
-        with admin.transaction(app) as writes:
-            if commits := _first_commits(admin, app):  # Nobody else can convert them now.
-                _Migration(
-                    admin, UpgradePlan(topology, commits, admin.partition_counts()), writes
-                ).run()
-                log.info("%s: converted the state of an earlier release", app)
-    except ClientError as error:
-        if error.code != INTERRUPTED or not _wait_for_other_worker(admin, app):
-            raise
+def run(app: StoredApp) -> None:
+    """Raises FlowlogError, UPGRADE_BLOCKED."""
+    if not _first_commits(app):
+        return
+    with app.admin.transaction(app.name) as writes:
+        if commits := _first_commits(app):  # Nobody else can convert them now.
+            plan = _Plan(app.topology, commits, app.admin.partition_counts())
+            _Migration(app, plan, writes).run()
 
 
-def _wait_for_other_worker(admin: Admin, app: str) -> bool:
-    """Wait for another worker's conversion, and return whether it ends in time.
-
-    Another attempt of this worker would fence that one.
-    """
-    deadline_s = admin.clock.monotonic_s() + OTHER_WORKER_WAIT_S
-    while _first_commits(admin, app):
-        if admin.clock.monotonic_s() > deadline_s:
-            return False
-        admin.clock.sleep(0.5)  # Clients are not notified of commits.
-    return True
-
-
-def _first_commits(admin: Admin, app: str) -> dict[Partition, _Commit]:
+def _first_commits(app: StoredApp) -> dict[Partition, _Commit]:
     return {
         Partition(entry.topic, entry.partition): _Commit(entry.offset, metadata)
-        for entry in admin.commits(app)
+        for entry in app.admin.commits(app.name)
         if (metadata := decode_first_commit(entry.metadata))
     }
 
 
-class UpgradePlan:
+def _changelog_topic(app: str, store: str) -> str:
+    return f"{app}-{store}-changelog"
+
+
+class _Plan:
     """The stores to convert and the records that will be sent again, as the old commits show.
 
     In format 1 each commit is that of one task.
@@ -110,7 +79,7 @@ class UpgradePlan:
     def __init__(
         self, topology: Topology, commits: dict[Partition, _Commit], counts: dict[str, int]
     ) -> None:
-        """Raises StateError, UPGRADE_BLOCKED."""
+        """Raises FlowlogError, UPGRADE_BLOCKED."""
         self.topology = topology
         self.commits = commits
         self.counts = counts
@@ -121,7 +90,9 @@ class UpgradePlan:
             for topic in sub_topology.topics
         }
         self.repartitions = [
-            part for part in commits if kind_of(topology.app, part.topic) == "repartition"
+            part
+            for part in commits
+            if part.topic.startswith(f"{topology.app}-") and part.topic.endswith("-repartition")
         ]
         self._repeated_from = dict(self._first_repeated_positions())
         self._check_nothing_is_ahead()
@@ -134,7 +105,7 @@ class UpgradePlan:
         return [
             name
             for name in dict.fromkeys(names)
-            if changelog_topic(self.topology.app, name) in self.counts
+            if _changelog_topic(self.topology.app, name) in self.counts
             or name in self.commits[part].metadata.changelog_ends.keys() - {part.topic}
             or (name == part.topic and name in self.tables)
         ]
@@ -161,7 +132,7 @@ class UpgradePlan:
         """
         for part in self.repartitions:
             if any(map(self.will_be_repeated, self.commits[part].metadata.stamps().values())):
-                raise StateError(
+                raise FlowlogError(
                     f"{self.topology.app} has counted records of {part} whose writer was killed before it"
                     " committed them: they would count twice",
                     code="UPGRADE_BLOCKED",
@@ -172,10 +143,11 @@ class UpgradePlan:
 
 
 class _Migration:
-    """The conversion that an `UpgradePlan` describes, which is written in one transaction."""
+    """The conversion that a `_Plan` describes, which is written in one transaction."""
 
-    def __init__(self, admin: Admin, plan: UpgradePlan, writes: AdminTransaction) -> None:
-        self._admin = admin
+    def __init__(self, app: StoredApp, plan: _Plan, writes: AdminTransaction) -> None:
+        self._stored = app
+        self._admin = app.admin
         self._plan = plan
         self._writes = writes
         self._topology = plan.topology
@@ -185,7 +157,7 @@ class _Migration:
         """By repartition topic, the latest time in it."""
 
     def run(self) -> None:
-        keep_first_spelling(self._admin, self._topology)
+        self._stored.record_json_keys()
         self._undo_uncommitted_rows()
         self._copy_source_tables()
         self._rewrite_waiting_records()
@@ -199,7 +171,7 @@ class _Migration:
                 )
 
     def _changelog(self, store: str, part: Partition) -> Partition:
-        return Partition(changelog_topic(self._app, store), part.number)
+        return Partition(_changelog_topic(self._app, store), part.number)
 
     # Changelogs
 
@@ -233,22 +205,18 @@ class _Migration:
             for part, offset in self._offsets.items()
             if part.topic in self._plan.tables
         }
-        changelogs = {changelog_topic(self._app, part.topic): part.topic for part in read}
+        changelogs = {_changelog_topic(self._app, part.topic): part.topic for part in read}
         for internal in self._topology.internal_topics:
             if (topic := changelogs.get(internal.name)) and internal.name not in self._plan.counts:
                 size = self._admin.topic_settings(topic).get("max.message.bytes")
                 more = {"max.message.bytes": size} if size else {}
-                create(
-                    self._admin,
-                    internal.name,
-                    self._plan.counts[topic],
-                    {**internal.config, **more},
-                )
+                settings = {**internal.config, **more}
+                self._stored.create_topic(internal.name, self._plan.counts[topic], settings)
                 self._plan.counts[internal.name] = self._plan.counts[topic]
-        wait_for_ids(self._admin, changelogs)
+        self._stored.wait_for_ids(changelogs)
         for record in read_records(self._admin, read):
             if record.key is not None:
-                changelog = Partition(changelog_topic(self._app, record.topic), record.partition)
+                changelog = Partition(_changelog_topic(self._app, record.topic), record.partition)
                 self._writes.write(
                     changelog, (record.key, record.value, record.timestamp_ms, None, None)
                 )
@@ -259,11 +227,11 @@ class _Migration:
         """Append the unread records again, each once and without its stamp, and skip the old ones."""
         ends = self._admin.end_offsets(self._plan.repartitions)
         taken = {part: self._plan.commits[part].metadata.stamps() for part in ends}
-        changes = {
-            written.topic.name: change_serde(written.node.row_serde)
+        of_changes = {
+            written.topic.name
             for sub_topology in self._topology.sub_topologies
             for written in sub_topology.writes
-            if isinstance(written.node, TableKeyNode)
+            if written.node.carries_rows
         }
         for part in ends:
             self._note_sent(part.topic, self._plan.commits[part].metadata.stream_time_ms)
@@ -279,8 +247,9 @@ class _Migration:
                 taken[part][stamp.source] = stamp
             if record.key is None:  # No table takes it, and it would look like a watermark.
                 continue
-            change = changes.get(record.topic)
-            value = record.value if change is None else change.encode((None, record.value))
+            value = record.value
+            if record.topic in of_changes:  # A change has the old row and the new one.
+                value = msgspec.msgpack.encode((None, value))
             self._writes.write(part, (record.key, value, record.timestamp_ms, headers, None))
             self._note_sent(record.topic, record.timestamp_ms)
         self._offsets |= ends
@@ -291,7 +260,7 @@ class _Migration:
     # Commits
 
     def _commit(self) -> None:
-        ids = wait_for_ids(self._admin, {part.topic for part in self._plan.commits})
+        ids = self._stored.wait_for_ids({part.topic for part in self._plan.commits})
         now_ms = self._admin.clock.now_ms()
         entries = {}
         for part, commit in self._plan.commits.items():
@@ -300,21 +269,16 @@ class _Migration:
             stores = self._plan.stores(part)
             for changelog in (self._changelog(name, part) for name in stores):
                 if changelog.topic in self._plan.counts:
-                    read = encode_inputs({part.topic: (ids[part.topic], offset)})
-                    self._writes.write(changelog, (INPUTS_KEY, read, 0, None, None))
+                    read = msgspec.msgpack.encode({part.topic: (ids[part.topic], offset)})
+                    self._writes.write(changelog, (_INPUTS_KEY, read, 0, None, None))
             reader = self._plan.readers.get(part.topic)
             written = {write.topic.name for write in reader.writes} if reader else set()
-            position = TaskPosition(
-                time_ms,
-                sent={
-                    topic: min(time_ms, sent_ms)
-                    for topic, sent_ms in self._sent_ms.items()
-                    if topic in written
-                },
-                stores=tuple(stores),
-                commit_number=now_ms,
-                offset=offset,
-                topic_id=ids[part.topic],
-            )
-            entries[part] = offset, encode_position(position)
+            sent = {
+                topic: min(time_ms, sent_ms)
+                for topic, sent_ms in self._sent_ms.items()
+                if topic in written
+            }
+            metadata = {"flowlog": 2, "t": time_ms, "r": sent, "s": stores, "n": now_ms}
+            metadata |= {"x": offset, "i": ids[part.topic]}
+            entries[part] = offset, msgspec.json.encode(metadata).decode()
         self._writes.commit(entries)

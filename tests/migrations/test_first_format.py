@@ -8,18 +8,21 @@ import pytest
 
 import flowlog as fl
 from flowlog.client.errors import ClientError
-from flowlog.streams.control.startup import upgrade as upgrading
+from flowlog.errors import FlowlogError
+from flowlog.migrations.first_format import STAMP_HEADER, step_source, topic_source
+from flowlog.streams.control.startup import migrating
 from flowlog.streams.control.startup.starting import check_start
-from flowlog.streams.control.startup.upgrade import upgrade
-from flowlog.streams.errors import StateError
 from flowlog.streams.ports import INTERRUPTED
 from flowlog.streams.stored.changelog import INPUTS_KEY, decode_inputs
-from flowlog.streams.stored.first_format import STAMP_HEADER, step_source, topic_source
 from tests.streams.control.bench import Bench, failing
 from tests.streams.runtime.small_apps import counting, joining, rekeying
 
 KEYED, SEEN = "app-keyed-repartition", "app-seen-changelog"
 IN = topic_source("in", 0)
+
+
+def upgrade(admin, topology):
+    migrating.migrate(admin, topology, admin.inventory(topology))
 
 
 def stamp(source, position):
@@ -103,24 +106,16 @@ def test_records_that_were_counted_and_will_come_again_block_it(source, position
     commit(admin, "in", 3, time_ms=100)
     commit(admin, KEYED, 0, taken=stamp(source, position) + stamp(topic_source("x", 0), 0))
     if is_blocked:
-        with pytest.raises(StateError, match="would count twice"):
+        with pytest.raises(FlowlogError, match="would count twice"):
             upgrade(admin, app.topology())
     else:
         upgrade(admin, app.topology())
 
 
-def test_it_waits_until_the_old_workers_have_stopped():
-    admin = Bench()
-    admin.busy_groups.add("app")
-    with pytest.raises(ClientError) as caught:
-        upgrade(admin, counting().topology())
-    assert (caught.value.code, caught.value.retriable) == ("OLD_WORKERS_RUN", True)
-
-
 def test_a_worker_that_another_one_has_fenced_waits_a_while_for_that_one():
     admin, topology = Bench(**{"in": 1}), counting().topology()
     commit(admin, "in", 0)
-    for code, waited_s in ("NOT_ALLOWED", 0), (INTERRUPTED, upgrading.OTHER_WORKER_WAIT_S + 0.5):
+    for code, waited_s in ("NOT_ALLOWED", 0), (INTERRUPTED, migrating.OTHER_WORKER_WAIT_S + 0.5):
         admin.transaction, started_s = failing(code), admin.clock.now_s
         with pytest.raises(ClientError):
             upgrade(admin, topology)

@@ -1,13 +1,11 @@
-"""When the layouts of format 5 begin and end, and that readers see no difference."""
+"""Readers see whole windows where a store has panes, and changed code gives the panes up."""
 
 from dataclasses import dataclass
 
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
 from flowlog.streams.windows.keys import NEW_ROWS
-from tests.streams.runtime.jobs.small_steps import small_steps
 
 HOPS = fl.hopping("16s", every="2s")
 CLICKS = [(key, 20_000 + 900 * n) for n, key in enumerate("abaabbabaaabbbab")]
@@ -41,12 +39,8 @@ def rows_of(table):
     return {fl.Windowed(key, one.start, one.end): one.value for key, one in table.local.scan()}
 
 
-def formats(admin):
-    return {one.format for one in admin.positions("app").values()}
-
-
 def new_rows(t):
-    """The stores that have rows which 0.2.0 cannot read."""
+    """The stores that have panes, packs or named sessions."""
     stores = (one for task in t._worker.running().values() for one in task.stores.items())
     is_new = {
         name: any(x.startswith((NEW_ROWS, b"\xff")) for x, _ in store.scan(b"", None))
@@ -55,34 +49,8 @@ def new_rows(t):
     return {name for name in is_new if is_new[name]}
 
 
-def results(switches, monkeypatch):
-    """`switches`: for each part of the input, the value of `OLD_LAYOUTS`."""
-    app, *tables = clicks_app()
-    found = []
-    with app.test() as t:
-        for number, switch in enumerate(switches):
-            monkeypatch.setenv(OLD_LAYOUTS, switch)
-            t.deploy(app)
-            send(t, CLICKS[4 * number : 4 * number + 4])
-            t.restart(wipe_state=True)
-            assert new_rows(t) == (set() if switch else {"both", "visits", "hops"})
-            assert formats(t._worker.admin) == {2 if switch else 5}
-            found += [list(table.local.scan()) for table in tables]
-        t.send("views", 0, key="a", timestamp=100_000)
-        return found, [t.read_raw(name) for name in ("pairs", "visits-out", "hops-out")]
-
-
-def test_the_layouts_can_change_back_and_forth_with_the_same_results(monkeypatch):
-    small_steps(monkeypatch)
-    expected = results(["1"] * 4, monkeypatch)
-    assert all(expected[1])
-    assert results(["1", "", "1", ""], monkeypatch) == expected
-
-
 @pytest.mark.parametrize("snapshot", [False, True])
-@pytest.mark.parametrize("switch", ["", "1"], ids=["new", "old"])
-def test_a_feed_that_begins_among_open_windows_follows_the_table(switch, snapshot, monkeypatch):
-    monkeypatch.setenv(OLD_LAYOUTS, switch)
+def test_a_feed_that_begins_among_open_windows_follows_the_table(snapshot):
     app, *tables = clicks_app()
     with app.test() as t, app.connect() as client:
         send(t, CLICKS[:6])
@@ -114,6 +82,7 @@ def test_a_count_with_panes_can_become_a_function_with_another_state():
         expected = {window: Count(n) for window, n in rows_of(counts).items()}
     with app.test() as t:
         send(t, CLICKS[:8])
+        assert new_rows(t) == {"both", "visits", "hops"}
         changed, _, hops = clicks_app(with_function)
         t.deploy(changed)
         assert "hops" not in new_rows(t)

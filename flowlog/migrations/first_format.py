@@ -1,6 +1,4 @@
-"""Commit metadata and repartition records in flowlog's oldest data format, format 1.
-
-`control/startup/upgrade` converts it.
+"""Commit metadata and repartition records of f987fd9, which are called format 1.
 
 Its workers write no transactions. A commit says where each changelog ends for it, and what follows
 there is the work of a killed worker. Such a worker also writes records to repartition topics twice, so
