@@ -31,8 +31,7 @@ from flowlog.streams.transports.memory.transport import MemoryTransport
 from flowlog.testing.workers import Faults, WorkerSimulation
 
 KINDS: Final = "table", "indexed", "windows", "panes", "sessions", "join", "sorter", "state-map"
-LAYOUTS_S: Final = 60.0
-"""By then a new app uses the latest layouts."""
+START_S: Final = 60.0
 
 
 @dataclass
@@ -70,7 +69,7 @@ class Changelogs:
         self._nodes = {node.name: node for _, node in self._topology.stores()}
         with closing(WorkerSimulation(app, 0, faults=Faults(False, False, False))) as simulation:
             simulation.start_workers(1)
-            simulation.run_for(LAYOUTS_S)
+            simulation.run_for(START_S)
             for number in range(key_count):
                 key = b"%08x" % (number * 2_654_435_761 % 2**32)
                 simulation.write("clicks", (key, b'{"ms":%d}' % number, START_MS, None, None))

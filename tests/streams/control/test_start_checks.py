@@ -18,7 +18,7 @@ from flowlog.streams.control.checks.start_checks import resumed_topics
 from flowlog.streams.control.planning.change_plan import doubts, problems
 from flowlog.streams.control.planning.rebuild_plan import check_same_timing
 from flowlog.streams.control.resources.inventory import Inventory
-from flowlog.streams.stored.positions import TaskPosition, decode_position
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.identity.definition import define
 from flowlog.streams.topology.topology import Topology
 
@@ -506,13 +506,6 @@ def test_after_its_offsets_expired_an_app_is_compared_with_its_last_definition(c
     ids = {"app-a-changelog": changelog_id}
     inventory = replace(after_running(folding(state=int)), positions={}, topic_ids=ids)
     assert [error.code for error in problems(folding(state=str), inventory)] == codes
-
-
-def test_a_commit_of_the_second_release_is_compared_like_a_logged_definition():
-    commit = decode_position('{"s":["a"],"f":["str str none"],"c":{"a":["repartitioned input"]}}')
-    inventory = Inventory("app", {("lines", 0): commit}, {"app-a-changelog": 1}, (), ())
-    codes = [error.code for error in problems(folding(state=int), inventory)]
-    assert codes == ["STATE_TYPE_CHANGED", "STEP_CHANGED"]
 
 
 def test_an_app_without_internal_topics_has_no_definition_to_log():

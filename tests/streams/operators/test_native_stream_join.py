@@ -26,6 +26,7 @@ from flowlog.streams.serdes.stand_ins import StandIn, partial_decoder
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
 from tests.records.allocations import failing_each_allocation
+from tests.streams.operators.test_stream_join import store_singly
 
 pytestmark = pytest.mark.skipif(native.codec is None, reason=native.why_missing)
 

@@ -18,7 +18,7 @@ GRACE_MS = 40
 def start(store, time_ms, *, packs):
     one = Sorter(store, INT, grace_ms=GRACE_MS, rank=None, stream_time_ms=time_ms, on_failure=None)
     if not packs:
-        one.pack_rows_min = PACK_ROWS + 1
+        one.pack_rows_min = sorter.PACK_ROWS + 1
     return one
 
 

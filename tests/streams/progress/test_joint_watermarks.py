@@ -14,10 +14,10 @@ COUNT = 12
 
 
 class Readers:
-    """Of single watermarks, of joint ones, and of joint ones without their header, as in 0.2.0."""
+    """Of single watermarks, and of joint ones."""
 
     def __init__(self):
-        self.single, self.joint, self.earlier = (Writers(COUNT) for _ in range(3))
+        self.single, self.joint = Writers(COUNT), Writers(COUNT)
         self.last = {}
         self.understated = set()
         self.row_count = 0
@@ -37,7 +37,6 @@ class Readers:
         for _, row in joint.rows():
             self.row_count += 1
             self.joint.note(Message("t", 0, 0, row))
-            self.earlier.note(Message("t", 0, 0, (*row[:3], None, None)))
 
 
 def summary(writers):

@@ -4,16 +4,14 @@ from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
 
 import pytest
-from msgspec import structs
 
 import flowlog as fl
-from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
-from flowlog.streams.control.logs.control_log import ControlLog
+from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.errors import StateError
-from flowlog.streams.topology.graph.names import definition_topic, failure_topic
-from flowlog.streams.topology.identity.definition import Definition
+from flowlog.streams.topology.graph.names import failure_topic
 from flowlog.testing.workers import Faults, WorkerSimulation
+from tests.migrations.earlier_data import as_of_02b56778
 from tests.streams.simulation import commands
 from tests.streams.simulation.shop import Shop
 
@@ -125,17 +123,17 @@ def test_a_record_that_an_earlier_release_has_skipped_is_no_new_failure(
         send(*range(6))
         # The release 02b56778 wrote no notes, and definitions without outputs.
         admin.delete_records(admin.end_offsets(admin.partitions([failure_topic("shop")])))
-        [definition] = read_definitions(admin, "shop")
-        stores = {"n": structs.replace(definition.stores["n"], outputs=None)}
-        log = ControlLog(admin, definition_topic("shop"), Definition)
-        log.append(structs.replace(definition, stores=stores), definition)
+        simulation.stop_workers()
+        simulation.run_for(120)
+        as_of_02b56778(admin, simulation.cluster, "shop")
+        simulation.start_workers(1)
         send()
         send(9)
 
         with pytest.raises(StateError, match=problem) if problem else nullcontext():
             rebuild(simulation, counting(2, on_error, failing))
         assert VersionLog(admin, "shop").refresh().live == (1 if problem else 2)
-        assert ("from before the upgrade: 1" in caplog.text) == (not problem)
+        assert ("before its notes began: 1" in caplog.text) == (not problem)
         if not problem and on_error != "skip":
             assert len(AppLetters(admin, "shop", None).read()) == 1
 

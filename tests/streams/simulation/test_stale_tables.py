@@ -1,15 +1,12 @@
 """A table whose rows other code has computed is stale until it is recomputed or accepted."""
 
 import pytest
-from msgspec.structs import replace
 
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.control.commands.accept import accept_tables
 from flowlog.streams.control.logs.app_logs import (
-    read_definitions,
     read_stale_tables,
-    record_definition,
 )
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_survey import survey_change
@@ -153,22 +150,3 @@ def test_a_stale_table_that_needs_a_reset_does_not_force_one_on_another_change()
             "flowlog app rebuild APP --table spent",
             "flowlog app reset shop",
         ]
-
-
-@pytest.mark.parametrize("is_upgraded", [False, True])
-def test_of_an_earlier_release_only_regrouped_hopping_windows_are_stale(is_upgraded):
-    def hops(orders):
-        window = fl.hopping("10s", every="2s")
-        counts = orders.count(name="hops", window=window, emit="close")
-        counts.by(str, name="sizes").count(name="rolled", window=window, emit="close")
-
-    app = shop(more=hops)
-    with app.test() as t:
-        t.send("in", 1, key="a")
-        if is_upgraded:
-            admin = t._worker.admin
-            entry = replace(read_definitions(admin, "shop")[-1], stale=None)
-            record_definition(admin, "shop", entry, ())
-        for _ in range(2):
-            assert stale(t, app) == ["rolled"] * is_upgraded
-            t.restart()
