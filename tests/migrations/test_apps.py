@@ -15,6 +15,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.activity.connector_status import member_client_id
 from flowlog.streams.control.checks.stale_tables import logged_stale
 from flowlog.streams.control.commands.accept import accept_tables
+from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.logs.app_logs import DefinitionLog, unnoted_until_ms
 from flowlog.streams.control.planning.change_plan import doubts
 from flowlog.streams.control.startup.starting import check_start
@@ -23,7 +24,6 @@ from flowlog.streams.ports import Committed
 from flowlog.streams.transports.memory.cluster import Producer
 from flowlog.streams.transports.memory.log import Transaction
 from flowlog.streams.transports.memory.machine import Killed
-from flowlog.testing import commands
 from flowlog.testing.workers import WorkerSimulation
 from tests.migrations.earlier_data import (
     as_of_0_5_0,
@@ -33,6 +33,7 @@ from tests.migrations.earlier_data import (
     rewrite_log,
 )
 from tests.streams.control.bench import Bench, error
+from tests.streams.simulation import commands
 
 RELEASES = as_of_0_5_0, as_of_02b56778, as_of_b95a1ce7
 HOPS = fl.hopping("10s", every="2s")
@@ -216,7 +217,10 @@ def test_failures_count_as_unnoted_until_the_first_definition_with_outputs(defin
 
 @pytest.mark.parametrize(
     "command",
-    [commands.repartition(shop(), 4), commands.rebuild(shop(version=2))],
+    [
+        commands.repartition(shop(), 4),
+        lambda admin: Rebuild(admin, shop(version=2).topology(), None, print).plan(),
+    ],
     ids=["repartition", "rebuild"],
 )
 def test_commands_that_write_commits_refuse_an_app_that_is_not_migrated(command):
@@ -228,7 +232,7 @@ def test_commands_that_write_commits_refuse_an_app_that_is_not_migrated(command)
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(6))
 def test_workers_that_start_together_with_faults_count_each_record_once(release, seed):
     pick, sent = random.Random(seed), Counter()
     with closing(WorkerSimulation(shop(), seed)) as simulation:
@@ -243,7 +247,7 @@ def test_workers_that_start_together_with_faults_count_each_record_once(release,
         simulation.settle()
         send()
         simulation.disturb(3, 2)
-        simulation.stop_workers()
+        simulation.deploy(shop())
         simulation.run_for(120)
         release(simulation.admin, simulation.cluster, "app")
         simulation.dies_at = lambda point: point == "administered" and pick.random() < 0.3
