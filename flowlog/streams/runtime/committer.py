@@ -65,7 +65,13 @@ class Committer:
     """
 
     def __init__(
-        self, context: SessionContext, tasks: TaskSet, intake: Intake, steps: StepRunner
+        self,
+        context: SessionContext,
+        tasks: TaskSet,
+        intake: Intake,
+        steps: StepRunner,
+        *,
+        is_lockstep: bool,
     ) -> None:
         self.address = ""
         """Where this worker serves queries; its commits say so."""
@@ -77,6 +83,7 @@ class Committer:
         self._tasks = tasks
         self._intake = intake
         self._steps = steps
+        self._is_lockstep = is_lockstep
         self._check = CommitCheck(context)
         self._next_store_flush_s = 0.0
 
@@ -141,8 +148,9 @@ class Committer:
         give_up = self._patience(started_s, is_releasing=bool(released))
         self._check.maybe_check(self._tasks.running.values(), give_up)
         watermarks = JointWatermarks()
-        # The switch of a rebuild waits until no task repeats a watermark.
-        joint = None if context.guard.drain_request else watermarks
+        # A joint watermark may say less than a task's own, until that is repeated. A test must see all
+        # at once, and the switch of a rebuild waits until no task repeats one.
+        joint = None if self._is_lockstep or context.guard.drain_request else watermarks
         tasks = [
             task
             for task in tasks

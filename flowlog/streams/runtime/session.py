@@ -320,7 +320,7 @@ class Session:
             has_connectors=options.connectors is not None,
         )
         self.scheduler: Scheduler = stack.enter_context(closing(Scheduler(options.jobs, tools)))
-        self.committer = Committer(context, tasks, intake, steps)
+        self.committer = Committer(context, tasks, intake, steps, is_lockstep=options.is_lockstep)
         self.membership = Membership(context, tasks, intake, self.committer)
         self.loop = TaskLoop(
             context,

@@ -391,7 +391,6 @@ def test_a_reset_routes_an_input_that_has_grown_and_warns_of_forgotten_keys():
     assert reset.erasure_warning(replace(facts, begin=Position(Anchor.END))) == ""
     run_command(command)
     assert PlacementLog(admin, "app").read().placement == Placement(1, 3, ("other",))
-    assert len(admin.rows("app.versions")) == 1, "earlier releases are locked out"
 
 
 def test_a_move_of_offsets_counts_what_it_skips_and_repeats(monkeypatch):

@@ -683,10 +683,6 @@ def test_only_so_many_records_are_left_to_replays(monkeypatch, count):
     [
         (lambda admin: admin.cluster.create_topic(reset_topic("app"), 1), "reset|repartition"),
         (lambda admin: admin.delete_topic(definition_topic("app")), "lacks the live version's"),
-        (
-            lambda admin: admin.commit("in", 0, metadata='{"t":0,"c":{},"m":"","h":""}'),
-            "earlier release",
-        ),
     ],
 )
 def test_a_live_version_in_an_unknown_state_cannot_hand_over(change, reason):

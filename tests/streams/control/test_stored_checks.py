@@ -634,28 +634,13 @@ def test_a_recovered_task_may_not_have_finished_its_migration():
     assert (found.definition, found.stream_time_ms) == ("", -1)
 
 
-@pytest.mark.parametrize(
-    ("has_run", "has_sink", "migrates", "locks_out"),
-    [
-        (True, True, True, True),
-        (False, True, True, False),
-        (True, False, True, False),
-        (True, True, False, False),
-    ],
-)
-def test_a_migration_locks_out_the_sinks_of_earlier_releases(
-    has_run, has_sink, migrates, locks_out
-):
-    def more(spent):
-        spent.to(Target(None), name="copy") if has_sink else spent.to("out")
-
+@pytest.mark.parametrize(("has_run", "migrates"), [(True, True), (False, True), (True, False)])
+def test_a_worker_knows_whether_it_may_migrate_rows(has_run, migrates):
     admin = Bench()
     if has_run:
-        admin.run(spending(Euros, more=more))
-    topics = AppTopics(
-        admin, spending(Cents if migrates else Euros, migrates=migrates, more=more).topology()
-    )
-    assert (topics.may_migrate, "app.versions" in admin.partition_counts()) == (migrates, locks_out)
+        admin.run(spending(Euros))
+    topics = AppTopics(admin, spending(Cents if migrates else Euros, migrates=migrates).topology())
+    assert topics.may_migrate == migrates
 
 
 def test_a_start_refuses_a_grown_input_only_in_the_live_version_and_warns_of_a_history(caplog):

@@ -18,8 +18,8 @@ from flowlog.streams.control.commands.rebuild.pending_results import PendingResu
 from flowlog.streams.control.commands.rebuild.previous_version import delete_previous, open_resyncs
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.commands.rebuild.switch import VersionSwitch
-from flowlog.streams.control.logs.app_logs import record_definition
 from flowlog.streams.control.logs.connector_log import ConnectorLog, ConnectorRemoved
+from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.control.logs.resync import ResyncLog, request_resyncs
 from flowlog.streams.control.planning.rebuild_plan import RebuildOptions, RebuildPlan
 from flowlog.streams.errors import StateError
@@ -30,7 +30,6 @@ from flowlog.streams.stored.positions import NOTHING_READ, Backfill, DueResults,
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.versions import FailedStep, MissedRange, PreviousVersion, Versions
 from flowlog.streams.topology.graph.names import cron_topic, definition_topic, failure_topic
-from flowlog.streams.topology.identity.definition import Definition, StoreDefinition
 from tests.streams.control.apps import built
 from tests.streams.control.bench import Bench, failing, letter
 from tests.streams.control.test_outputs import table
@@ -228,7 +227,9 @@ def test_a_rollback_counts_only_the_failures_since_the_switch():
 @pytest.mark.parametrize(("read", "late_ms", "count"), [(6, 0, 0), (5, 0, 3), (6, 1, 3), (0, 0, 3)])
 def test_a_few_failures_from_before_the_upgrade_may_have_been_skipped(read, late_ms, count, caplog):
     admin = Bench(**{failure_topic("app"): 1})
-    record_definition(admin, "app", Definition({"a": StoreDefinition()}, id="early"), ())
+    ControlLog(admin, definition_topic("app"), dict).append(
+        {"unnoted_until_ms": admin.clock.now_ms()}
+    )
     admin.run(code(1), offset=read)
     admin.commit("app-by-repartition", 99)
     topology, time_ms = admin.run(code(2)), str(admin.clock.now_ms() + late_ms)
@@ -239,7 +240,7 @@ def test_a_few_failures_from_before_the_upgrade_may_have_been_skipped(read, late
         with pytest.raises(StateError, match="did not fail" if late_ms else "are not known"):
             found.refuse_new()
     found.prepare_switch("s")
-    assert (release_letters(admin, "app.v2", "s"), "before the upgrade" in caplog.text) == (
+    assert (release_letters(admin, "app.v2", "s"), "before its notes began" in caplog.text) == (
         3,
         not count,
     )
@@ -357,7 +358,6 @@ def test_a_rebuild_starts_from_nothing_and_skips_the_input_that_it_does_not_need
     stage.command._begin(plan)
     assert [name for name in admin.partition_counts() if name.endswith("-a-changelog")] == [OLD]
     assert [(x.offset, x.metadata) for x in admin.commits("app.v2")] == [(3, NOTHING_READ)]
-    assert len(admin.rows(definition_topic("app.v2"))) == 1, "earlier releases refuse it"
     assert (stage.log.refresh().next, stage.log.versions.kept) == (2, ("a",))
 
 

@@ -178,6 +178,7 @@ def test_a_stand_in_is_stored_as_it_came():
     value = reader(b'{"marks": [1], "text": ""}')
     assert isinstance(value, StandIn)
     join = make(serde=ITEM)
+    store_singly(join, is_on=True)
     join.process([row(value)])
     assert [value for _, value, _ in join.flush().changelog] == [b'{"marks": [1], "text": ""}']
 

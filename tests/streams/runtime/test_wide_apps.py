@@ -61,12 +61,12 @@ def wide_app(count):
     return app, views
 
 
-def test_the_commits_of_200_views_fit_once_they_may_be_compressed():
+def test_the_commits_of_200_views_fit_once_they_are_compressed():
     rng, sent = random.Random(0), {}
     for name in view_names(200):  # Each view's filter has let another record through last.
         sent[f"analytics-{name}-join-1-left-repartition"] = 18 * 10**11 + rng.randrange(60_000)
         sent[f"analytics-{name}-join-1-right-repartition"] = 18 * 10**11
-    position = TaskPosition(sent=sent, stores=("orders", "customers"))
+    position = TaskPosition(sent=sent, stores=("customers", "orders"))
     position = replace(position, routed={"orders": {0: 5}})
     assert len(metadata := encode_position(position)) < KAFKA_LIMIT - 300
     assert decode_position(metadata) == position

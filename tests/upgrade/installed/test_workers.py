@@ -105,7 +105,9 @@ def test_that_holds_for_an_app_with_only_connectors(release, till):
         with till.worker(TREE, "two") as new:
             new.wait_until(lambda: WAITS in new.log)
             old.stop()
-            new.wait_until(lambda: "till-flowlog-definition-changelog" in till.admin.partition_counts())
+            new.wait_until(
+                lambda: "till-flowlog-definition-changelog" in till.admin.partition_counts()
+            )
             new.wait_until(lambda: any(map(till.admin.members, till.admin.group_names())))
             new.stop()
     till.check_is_refused(release)

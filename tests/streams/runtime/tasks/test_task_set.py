@@ -99,17 +99,7 @@ def tasks_of(
     ("key", "is_kept"),
     [(b"42", True), (b"-1", True), (b"ada", False), (b"007", False), (b"\xff", False)],
 )
-@pytest.mark.parametrize(
-    "committed",
-    [
-        encode_position(TaskPosition(stores=("seen",), definition="text")),
-        '{"s":["seen"],"f":["str json none"]}',
-    ],
-    ids=["logged", "second release"],
-)
-def test_text_keys_become_numbers_if_each_of_them_is_one(
-    key: bytes, is_kept: bool, committed: str
-) -> None:
+def test_text_keys_become_numbers_if_each_of_them_is_one(key: bytes, is_kept: bool) -> None:
     """007 would be read as 7, which is another key."""
     app = fl.App("app")
     app.topic("lines", key=int, value=str).count(name="seen")
@@ -117,6 +107,7 @@ def test_text_keys_become_numbers_if_each_of_them_is_one(
     store.write([(b"1", pack_value(0, b"1")), (key, pack_value(0, b"1"))], StorePosition())
     restorer: Any = EndingRestorer()
     tasks = tasks_of(app, restorer, store)
+    committed = encode_position(TaskPosition(stores=("seen",), definition="text"))
     tasks.assign([Committed("lines", 0, 5, committed)])
     if is_kept:
         assert len(tasks.take_restored()) == 1
