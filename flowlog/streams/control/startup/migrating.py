@@ -80,7 +80,8 @@ def _is_due_now(admin: Admin, topology: Topology) -> bool:
 def _refuse_other_connectors(admin: Admin, topology: Topology) -> None:
     """A worker without tasks, or one that waits for a snapshot, is only in its connectors' groups."""
     for group in (connector.group for connector in topology.connectors):
-        if any(not member.client_id.endswith(MEMBER_SUFFIX) for member in admin.members(group)):
+        ids = (member.client_id for member in admin.members(group))
+        if any(id_.startswith("flowlog@") and not id_.endswith(MEMBER_SUFFIX) for id_ in ids):
             raise unmigrated_workers(topology.app, group)
 
 
