@@ -37,8 +37,6 @@ class AppTable(Source):
 
     def __init__(self, requests: TableRequests, stack: ExitStack, watch: Watch) -> None:
         self.name = requests.table
-        self.is_whole = False
-        """Whether it has all rows."""
         self._requests = requests
         self._stack = stack
         self._watch = watch
@@ -47,12 +45,10 @@ class AppTable(Source):
         self._lock = threading.Lock()
         limit = SAMPLE_ROWS // requests.listed.get("partition_count", 1) + 1
         self._copy = self._sample = self._fetch([RowFilter(limit=limit)])
-        if not requests.listed.get("batches"):
-            self.is_whole = True
-        else:  # Only a partition that has ended at the limit may have more.
-            pages = self._sample.entries()
-            counts = Counter(entry["partition"] for page in pages for entry in page)
-            self.is_whole = limit not in counts.values()
+        # Only a partition that has ended at the limit may have more.
+        counts = Counter(entry["partition"] for page in self._sample.entries() for entry in page)
+        self.is_whole = limit not in counts.values()
+        """Whether it has all rows."""
 
     def path_of(self, column: str) -> ColumnPath | None:
         """See `TableSource.path_of`."""
@@ -105,7 +101,8 @@ class AppTable(Source):
         if asked_ms or is_old:
             self._watch.warnings[f"expired {self.name}"] = text
         if asked_ms or (compares_times and is_old):
-            # A young table of an earlier release lacks old windows too, but has none that are about to expire.
+            # A table may not know whether a window has expired. A young one lacks old windows too, but has
+            # none that are about to expire.
             is_sure = any(0 < asked_ms < oldest_ms <= kept_ms for oldest_ms in oldest.values())
             hint = "compare _window_start itself with a later time; retention= of the window keeps future ones for longer"
             self._watch.gaps.append(Gap(text, hint, is_sure))

@@ -382,7 +382,7 @@ def _strict_text(data: bytes) -> str:
 
 
 def _unquoted(key: bytes) -> Any:
-    """The first release wrote such keys as JSON."""
+    """The text of a key, which an app may spell with JSON's quotes."""
     return from_json(key) if key.startswith(b'"') else _strict_text(key)
 
 

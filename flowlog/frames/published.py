@@ -220,7 +220,7 @@ def table_types(listed: Mapping[str, Any]) -> SourceTypes:
         key, value = (PartType.from_json(listed[f"{part}_type"]) for part in ("key", "value"))
     except KeyError, ValueError, FlowlogError:
         return SourceTypes(
-            warnings=["the worker is of another release, so the table's types are inferred"]
+            warnings=["the worker runs a newer release, so the table's types are inferred"]
         )
     found = SourceTypes()
     if key.format in ("json", "text", "int", "float", "int32", "int64", "float64"):

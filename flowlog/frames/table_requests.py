@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from heapq import merge
 from operator import itemgetter
 from typing import Any, Final
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 from uuid import uuid4
 
 import msgspec
@@ -55,9 +55,6 @@ class TableRequests:
 
     def pages(self, filters: list[RowFilter]) -> Iterator[list[Fields]]:
         """At least the entries that pass a filter, in the order of a scan."""
-        if not self.listed.get("batches"):
-            yield from self._scan()
-            return
         if len(msgspec.msgpack.encode(filters)) > _FILTER_BYTES_MAX:
             filters = [RowFilter()]
         read = FilteredRead(uuid4().hex, filters)
@@ -95,20 +92,6 @@ class TableRequests:
         self.expired = max(self.expired, answer.get("expired", self.expired), key=itemgetter("end"))
         batches: list[Fields] = answer["batches"]
         return batches
-
-    def _scan(self) -> Iterator[list[Fields]]:
-        """Read all pages from a worker of an earlier release.
-
-        The rows of a partition may be of several commits.
-        """
-        query = {"limit": str(PAGE_ROWS), "wait": f"{_WAIT_S}s"}
-        while True:
-            page = self._ask(f"/v1/tables/{quote(self.table, safe='')}?{urlencode(query)}")
-            self._watch.warnings |= {text: text for text in page.get("warnings", ())}
-            yield page["entries"]
-            if not page["next"]:
-                return
-            query["after"] = page["next"]
 
     def _ask(self, path: str, body: bytes | None = None) -> Any:
         self._watch.check()

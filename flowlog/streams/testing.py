@@ -37,7 +37,6 @@ from flowlog.streams.runtime.memory.lockstep_commands import LockstepSwitch, rep
 from flowlog.streams.runtime.steps.batch_ways import COLUMN_ROWS_MIN
 from flowlog.streams.serdes.formats.link import MemoryRegistry
 
-from .api.deprecated import warn_deprecated
 from .queries.reading import LocalView, Window
 from .stored.dead_letters import Letter
 from .topology.analysis.history import history_topics
@@ -54,7 +53,7 @@ if TYPE_CHECKING:
     from flowlog.streams.connectors.protocols import Sink
 
 
-CrashPoint = Literal["now", "flushing", "flushed", "committed"]
+CrashPoint = Literal["now", "flushed", "committed"]
 
 START_MS = 1_767_225_600_000  # 2026-01-01T00:00:00Z
 
@@ -428,23 +427,20 @@ class TestDriver:
         self._worker.run()
         self._worker.commit()
 
-    def crash(self, *, at: CrashPoint = "now", rows: int = 0) -> None:
+    def crash(self, *, at: CrashPoint = "now") -> None:
         """Lose everything that is not committed; nothing is processed until `restart`.
 
         Args:
             at: "now"; or during a commit: "flushed" (outputs and changelogs are written, but not
                 committed) or "committed" (they are, and the offsets with them; the stores are not
-                written). "flushing" is deprecated, and the same as "flushed".
-            rows: deprecated, and without effect: no reader sees a part of a commit.
+                written).
 
         Raises:
             ConfigError: there is no such point.
         """
         if at not in get_args(CrashPoint):
             raise ConfigError(f"at={at!r}", hint='"now", "flushed" or "committed"')
-        if at == "flushing" or rows:
-            warn_deprecated('crash(at="flushing", rows=)', 'commits are atomic; use at="flushed"')
-        self._worker.crash("flushed" if at == "flushing" else at)
+        self._worker.crash(at)
 
     def restart(self, *, wipe_state: bool = False, records: int | None = None) -> None:
         """Start again from the last commit.
@@ -610,7 +606,3 @@ class TestDriver:
     def _work(self) -> None:
         if not self._waits:
             self._worker.run(commit=not self._holds)
-
-
-TopologyTestDriver = TestDriver
-"""The name of the class in releases up to 0.5.0."""

@@ -17,7 +17,7 @@ import flowlog as fl
 from flowlog.demo import flights as app
 from flowlog.demo.answers import answer
 from flowlog.demo.flights import Flight
-from flowlog.streams.testing import TopologyTestDriver
+from flowlog.streams.testing import TestDriver
 from tests.examples import flights_batch as batch
 from tests.examples.flights_batch import DAY_MS, HOUR_MS, Row, WindowTotals
 
@@ -32,13 +32,13 @@ def january() -> list[Row]:
 
 
 @pytest.fixture
-def driver() -> Iterator[TopologyTestDriver]:
+def driver() -> Iterator[TestDriver]:
     with app.app.test() as driver:
         yield driver
 
 
 @pytest.mark.slow
-def test_january_gives_the_batch_answers(driver: TopologyTestDriver, january: list[Row]) -> None:
+def test_january_gives_the_batch_answers(driver: TestDriver, january: list[Row]) -> None:
     for part in parts(january):
         with driver.one_commit():
             send(driver, part)
@@ -46,7 +46,7 @@ def test_january_gives_the_batch_answers(driver: TopologyTestDriver, january: li
 
 
 @pytest.mark.slow
-def test_the_year_gives_the_batch_answers(driver: TopologyTestDriver) -> None:
+def test_the_year_gives_the_batch_answers(driver: TestDriver) -> None:
     rows = batch.read_rows()
     for part in parts(rows):
         with driver.one_commit():
@@ -70,7 +70,7 @@ def seeded(seed: int | None) -> random.Random:
 )
 @pytest.mark.thorough
 def test_crashes_at_any_step_of_a_commit_change_no_answer(
-    driver: TopologyTestDriver, january: list[Row], seed: int | None
+    driver: TestDriver, january: list[Row], seed: int | None
 ) -> None:
     """Each crash loses what was not committed; half of them lose the disk as well."""
     rng = seeded(seed)
@@ -103,7 +103,7 @@ def parts(rows: Sequence[Row]) -> Iterator[Sequence[Row]]:
         yield rows[start : start + COMMIT_EVERY]
 
 
-def send(driver: TopologyTestDriver, rows: Sequence[Row]) -> None:
+def send(driver: TestDriver, rows: Sequence[Row]) -> None:
     for row in rows:
         driver.send(app.flights, as_flight(row), key=f"{row.carrier}{row.number}")
 
@@ -128,7 +128,7 @@ def route_of(row: Row) -> str:
 
 
 def assert_batch_answers(
-    driver: TopologyTestDriver, rows: Sequence[Row], *, may_repeat: bool = False
+    driver: TestDriver, rows: Sequence[Row], *, may_repeat: bool = False
 ) -> None:
     """Every answer equals the batch answer.
 
@@ -142,7 +142,7 @@ def assert_batch_answers(
 
 
 def assert_carrier_hours(
-    driver: TopologyTestDriver, departures: Sequence[Row], *, may_repeat: bool
+    driver: TestDriver, departures: Sequence[Row], *, may_repeat: bool
 ) -> None:
     """Closed hours, hours still open and late reports: each as the batch says, nothing else."""
     closed, still_open = batch.closed_windows(departures, carrier_of, **BY_HOUR)
@@ -164,7 +164,7 @@ def assert_carrier_hours(
 
 
 def closed_windows(
-    driver: TopologyTestDriver, topic: fl.Topic[fl.Windowed[str], Any], *, may_repeat: bool
+    driver: TestDriver, topic: fl.Topic[fl.Windowed[str], Any], *, may_repeat: bool
 ) -> WindowTotals:
     """The windows in a topic of closed ones; one that comes twice must say the same twice."""
     windows: WindowTotals = {}
@@ -177,9 +177,7 @@ def closed_windows(
     return windows
 
 
-def assert_route_days(
-    driver: TopologyTestDriver, departures: Sequence[Row], *, may_repeat: bool
-) -> None:
+def assert_route_days(driver: TestDriver, departures: Sequence[Row], *, may_repeat: bool) -> None:
     """Nothing is late for a day that waits longer than the longest delay."""
     closed, _ = batch.closed_windows(departures, route_of, **BY_DAY)
     assert closed.items() <= batch.window_totals(departures, route_of, DAY_MS).items()

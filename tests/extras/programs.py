@@ -133,24 +133,6 @@ def queries_and_shell():
         assert page["rows"] == [["north"]]
 
 
-def http_sink():
-    from http.server import BaseHTTPRequestHandler, HTTPServer
-    from threading import Thread
-
-    shops = []
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_POST(self):
-            shops.append(b"north" in self.rfile.read(int(self.headers["Content-Length"])))
-            self.send_response(204)
-            self.end_headers()
-
-    server = HTTPServer(("127.0.0.1", 0), Handler)
-    Thread(target=server.serve_forever, daemon=True).start()
-    write(fl.io.http(f"http://127.0.0.1:{server.server_port}"))
-    assert shops == [True, True]
-
-
 def check_iceberg(**more):
     from pyiceberg.catalog import load_catalog
 
@@ -288,7 +270,6 @@ PROMISES = {
     "avro": [avro_in_apps_and_registry],
     "duckdb": [queries_and_shell, parquet_connectors_and_to_arrow],
     "examples": [flight_data],
-    "http": [http_sink],
     "iceberg": [partitioned_iceberg, iceberg_on_s3, parquet_connectors_and_to_arrow],
     "jsonschema": [json_schema_in_apps_and_registry],
     "mqtt": [mqtt_source],

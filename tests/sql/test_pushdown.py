@@ -152,15 +152,18 @@ def run(game, text, **options):
 
 
 def unpushed(game, text):
-    """As from a worker of an earlier release, which has no route for batches."""
-    connect = TableRequests.__init__
+    """The answer from all rows of the tables, as the HTTP route for scans gives them."""
 
-    def without_batches(self, *arguments):
-        connect(self, *arguments)
-        del self.listed["batches"]
+    def scan(requests, _filters):
+        path = f"/v1/tables/{requests.table}?limit=10000"
+        page = requests._ask(path)
+        yield page["entries"]
+        while page["next"]:
+            page = requests._ask(f"{path}&after={page['next']}")
+            yield page["entries"]
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(TableRequests, "__init__", without_batches)
+        patch.setattr(TableRequests, "pages", scan)
         return run(game, text)[0]
 
 
@@ -347,13 +350,6 @@ def test_a_read_starts_again_when_a_task_moves(game, between_pages, new_owner):
     with pytest.raises(FlowlogError, match="was interrupted"):
         game.ask("select count(*) from game.players")
     assert (game.ask("select count(*) from game.players"), moves) == ([(ROWS,)], [])
-
-
-def test_an_owner_of_an_earlier_release_sends_all_its_rows(game, between_pages):
-    between_pages(
-        lambda one, n: msgspec.structs.replace(one, filtered=None, limit=20) if n else one
-    )
-    assert 20 < fetched_count(game, "from game.players order by speed desc limit 2") < ROWS
 
 
 def test_an_index_that_is_being_built_is_not_used(game, monkeypatch):

@@ -9,7 +9,7 @@ class Sandbox(LockstepWorker):
 
     @classmethod
     def of(cls, driver):
-        """The worker of a `TopologyTestDriver`."""
+        """The worker of a `TestDriver`."""
         driver._worker.__class__ = cls
         return driver._worker
 

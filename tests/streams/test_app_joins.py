@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.errors import ProcessingError, StateError, TopologyError
+from flowlog.streams.errors import StateError, TopologyError
 from tests.streams.sandbox import Sandbox
 
 
@@ -276,10 +276,25 @@ def test_a_fold_of_rows_without_undo_is_refused(way: str) -> None:
     def names(state: list[str], user: User) -> list[str]:
         return [*state, user.name]
 
-    with pytest.warns(FutureWarning, match="never takes one back"):
+    with pytest.raises(TopologyError) as caught:
         app.topology()
-    with app.test() as t, pytest.raises(ProcessingError, match=r"@names\.undo"):
-        t.send(users, User(name="Ada", city="London"), key="ada")
+    assert (caught.value.code, "@names.undo" in caught.value.hint) == ("UNDO_MISSING", True)
+
+
+def test_only_the_changes_of_a_table_are_folded_in_windows_or_written_under_a_new_key() -> None:
+    app = fl.App("shop")
+    users = app.table("users", value=User)
+    with pytest.raises(fl.ConfigError, match="a window cannot undo") as in_window:
+
+        @app.table(users, by="city", window=fl.tumbling("1h"))
+        def longest(most: int, user: User) -> int:
+            return max(most, len(user.name))
+
+    app = fl.App("shop")
+    app.table("users", value=User).by("city").to(app.topic("out", value=User))
+    with pytest.raises(TopologyError, match="cannot follow it") as written:
+        app.topology()
+    assert all("@app.stream(table)" in caught.value.hint for caught in (in_window, written))
 
 
 def test_streams_are_filtered_mapped_merged_and_written_on_the_way() -> None:

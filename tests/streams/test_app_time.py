@@ -159,8 +159,8 @@ def test_idle_close_does_not_move_the_time_of_steps_beside_it(other: Any) -> Non
         assert [record.value["n"] for record in t.read(app.topics["out"])] == [1, 2, 3]
 
 
-@pytest.mark.parametrize("method", ["filter", "map"])
-def test_sessions_that_may_still_merge_are_not_filtered_or_mapped(method: str) -> None:
+@pytest.mark.parametrize("method", ["filter", "map", "by"])
+def test_sessions_that_may_still_merge_are_not_filtered_mapped_or_grouped(method: str) -> None:
     visits = fl.App("shop").topic("clicks", value=int).count(name="n", window=fl.session("1m"))
     with pytest.raises(TopologyError, match="change until they close"):
         getattr(visits, method)(bool)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -12,7 +11,7 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.testing import TopologyTestDriver
+from flowlog.streams.testing import TestDriver
 from flowlog.streams.windows.kinds import WindowKind
 
 Request = tuple[str, bool]
@@ -62,11 +61,11 @@ class Health:
         self.ever = app.table(rows, by=lambda _: "all", name="ever", agg=total)
 
 
-def latest(t: TopologyTestDriver, topic: str) -> dict[tuple[str, int], Any]:
+def latest(t: TestDriver, topic: str) -> dict[tuple[str, int], Any]:
     return {(record.key.key, record.key.start): record.value for record in t.read(topic)}
 
 
-def stored_count(t: TopologyTestDriver, table: str) -> int:
+def stored_count(t: TestDriver, table: str) -> int:
     """The rows that a restore would give."""
     rows = {record.key: record.value for record in t.read_raw(f"app-{table}-changelog")}
     return sum(value is not None and b"flowlog" not in (key or b"") for key, value in rows.items())
@@ -149,6 +148,12 @@ def test_closed_hopping_windows_count_once_in_the_same_windows(way, emit, caplog
     closed = words.count(
         name="counts", window=window, emit="update" if way == "changes" else "close"
     )
+    if way == "changes":
+
+        @app.stream(closed)
+        def closed(count: int) -> int:
+            return count
+
     if way == "steps between":
         closed = closed.filter(bool, name="some").map(int, name="same", value=int)
     groups, options = closed.by(lambda _: "all", name="all"), {"window": window, "emit": emit}
@@ -166,8 +171,6 @@ def test_closed_hopping_windows_count_once_in_the_same_windows(way, emit, caplog
     totals.to("totals")
 
     records = [("abc"[time_ms % 3], time_ms) for time_ms in range(100, 200, 7)]
-    with pytest.deprecated_call() if way == "changes" else nullcontext():
-        app.topology()
     with app.test(partitions=2) as t:
         for word, time_ms in records + [(word, ms) for ms in (1000, 2000) for word in "abcdefgh"]:
             t.send("words", word, timestamp=time_ms)

@@ -189,11 +189,34 @@ def test_the_guide_shows_the_kinds_of_join():
         assert options == ", ".join(f"`{one}=`" for one in kind.options if one != "fk")
 
 
-def test_a_field_in_key_warns_that_it_does_not_group_and_a_type_does_not_warn():
+@pytest.mark.parametrize(
+    ("has_state", "option", "value"),
+    [(True, "concurrency", 8), (True, "ordered", "none"), (False, "ordered", "none")],
+)
+def test_a_step_whose_calls_cannot_overlap_takes_no_options_for_that(has_state, option, value):
+    def total(amount: int, state: fl.State[int]) -> int:
+        return amount + (state.value or 0)
+
+    def double(amount: int) -> int:
+        return 2 * amount
+
+    with pytest.raises(fl.ConfigError, match="one after the other") as caught:
+        fl.App("shop").stream("amounts", **{option: value})(total if has_state else double)
+    assert f"leave {option}= out" in caught.value.hint
+
+
+def test_a_test_crashes_only_at_the_known_points():
     app, orders, _ = shop()
-    with pytest.warns(FutureWarning, match="write by='customer'") as caught:
+    orders.count(name="n")
+    with app.test() as t, pytest.raises(fl.ConfigError, match="at='later'"):
+        t.crash(at="later")
+
+
+def test_a_table_takes_a_type_in_key_and_no_field():
+    app, orders, _ = shop()
+    with pytest.raises(fl.ConfigError, match="takes the type") as caught:
         app.table(orders, key="customer", agg=fl.count(), name="slip")
-    assert caught[0].filename == __file__
+    assert all(edit in caught.value.hint for edit in ("write by='customer'", "leave key= out"))
     app.table(orders, key=str, agg=fl.count(), name="typed")
 
 

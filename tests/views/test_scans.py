@@ -310,13 +310,13 @@ def test_a_cursor_goes_on_in_the_answer_of_the_first_page(served, path, limit):
     assert not any("warnings" in page for page in pages)
 
 
-@pytest.mark.parametrize("is_of_earlier_release", [False, True])
+@pytest.mark.parametrize("names_no_snapshot", [False, True])
 def test_a_cursor_without_its_snapshot_goes_on_with_a_warning(
-    served, monkeypatch, is_of_earlier_release
+    served, monkeypatch, names_no_snapshot
 ):
     monkeypatch.setattr(open_reads, "CURSORS_MAX", 1)
     first = served.get("/tables/priced", limit=10)
-    after = first["next"].rpartition(".")[0] if is_of_earlier_release else first["next"]
+    after = first["next"].rpartition(".")[0] if names_no_snapshot else first["next"]
     served.set_rate(2)
     served.get("/tables/priced", limit=10)
     rest = served.get("/tables/priced", after=after)

@@ -82,7 +82,6 @@ REACHED: Final = {
 }
 """Classes that users get from a call, and that `flowlog` does not export."""
 INTERNAL: Final = {
-    "App.answer_with",
     "App.set_query_service",
     "Ctx.bind",
     "Ctx.close",

@@ -171,8 +171,7 @@ def read_worker(access: HttpSettings, app: str, address: str) -> WorkerReport | 
     except OSError as error:
         return f"{address} does not respond: {error}"
     if status != 200:
-        older = "; does it run an earlier release?" if status == 404 else ""
-        return f"{address} answers with status {status}{older}"
+        return f"{address} answers with status {status}"
     try:
         report = msgspec.json.decode(body, type=WorkerReport)
     except msgspec.MsgspecError, ValueError, RecursionError:

@@ -70,7 +70,6 @@ class GraphTable(Struct, frozen=True):
 class GraphView(Struct, frozen=True):
     """An SQL view. `bounds` says, by the name of each of its stores, what that store keeps.
 
-    is_gathered: None in the reports of releases up to 0.4.0.
     flaw: why it may show rows that were never true; "" if it cannot.
     hint, command: the remedy for that, unless the view has `partitioned=True`.
     """
@@ -78,7 +77,7 @@ class GraphView(Struct, frozen=True):
     name: str
     plan: str
     bounds: dict[str, str]
-    is_gathered: bool | None = None
+    is_gathered: bool = False
     why_not_gathered: str = ""
     flaw: str = ""
     hint: str = ""
@@ -210,7 +209,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     """The whole monitoring report of one worker.
 
     run_id: differs after each start, when the counts begin at zero again.
-    flowlog_version: only the releases numbered 0.1.0 leave it out.
+    flowlog_version: "" if it is not known.
     uptime_s: by a monotonic clock; the divisor for rates.
     unready_reason: why `/readyz` fails; "" if it does not.
     hanging_call: names a function of the app that has not returned for long; "" if there is none.
@@ -230,7 +229,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
 
     app: str
     run_id: str
-    flowlog_version: str = "0.1.0"
+    flowlog_version: str = ""
     member_id: str = ""
     pid: int = 0
     uptime_s: float = 0.0

@@ -239,7 +239,6 @@ class DeclaredApp(TableMethods, JoinMethods):
 
         Raises:
             ClientError: TIMED_OUT; the message names the partitions that are behind.
-            StateError: another version is live, and its workers run flowlog 0.5.0 or earlier.
         """
         from flowlog.streams.connection import calls
 

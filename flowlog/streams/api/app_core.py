@@ -54,7 +54,6 @@ from .decorators import (
     add_latest,
     add_window_rows,
 )
-from .deprecated import regroup_changes, warn_deprecated
 from .ordering import Ordered, add_latest_by_time
 from .ranked_tables import add_ranked_table
 from .stream import Stream, StreamLike, Topic
@@ -394,7 +393,6 @@ class AppCore:
                 self._table_of(table._topic)
             for decorator in self._unused_decorators:
                 log.warning("%s: %s", self.name, decorator._explain_disuse())
-            regroup_changes([*self._roots.values(), *self._patterns.values()])
             self._topology = self._compile()
         return self._topology
 
@@ -423,11 +421,6 @@ class AppCore:
     def set_query_service(self, queries: QueryService | None) -> None:
         """Set the object that serves table queries; the runtime calls this."""
         self._query_service = queries
-
-    def answer_with(self, questions: QueryService | None) -> None:
-        """Deprecated: use `set_query_service`."""
-        warn_deprecated("app.answer_with()", "use app.set_query_service()")
-        self.set_query_service(questions)
 
     def _count[K](
         self,

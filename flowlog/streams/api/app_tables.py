@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Callable, Mapping
 from typing import Any, overload
 
@@ -240,9 +239,11 @@ class TableMethods(AppCore):
             source = self._declared(source, None if by else key, value)
             key = key if by else None
         source = self._stream(source, "@app.table(topic)")
-        if by is None and is_selector(key):  # Released programs may have such a key= and be right.
-            message = f"key={key!r} does not group a table, and is ignored: write by={key!r}"
-            warnings.warn(message, FutureWarning, stacklevel=2)
+        if by is None and is_selector(key):
+            raise ConfigError(
+                f"key= takes the type of a table's keys, and got {key!r}",
+                hint=f"to group the table, write by={key!r}; to keep the records' keys, leave key= out",
+            )
         if on_error is not None:
             policies.checked(on_error)
         options = TableOptions(

@@ -19,7 +19,6 @@ from typing import (
     Any,
     Concatenate,
     Protocol,
-    TypeGuard,
     overload,
 )
 
@@ -84,11 +83,10 @@ from flowlog.streams.windows.kinds import (
 )
 
 from .checked_results import BatchResult, Cached, Returning, StepResult
-from .deprecated import replace_with_key_node, warn_deprecated
 from .frame_steps import Frame, frame_step, takes_frame
 from .row_steps import regrouped
 from .selectors import Selector
-from .stream import Output, Stream, StreamFunction, StreamLike, Topic, written_to
+from .stream import Output, StreamFunction, StreamLike, Topic, written_to
 from .table import Table, TableFunction, WindowedTableFunction
 
 if TYPE_CHECKING:
@@ -253,13 +251,11 @@ class StreamDecorator[K, V, Written = Any]:
                 hint="make it an async def, or give it timeout= and concurrency=",
             )
         if not is_pooled and (options.concurrency or options.ordered):
-            reason = (
-                "has state" if read.has_state else "is not an async def and has no concurrency="
-            )
-            warn_deprecated(
-                "concurrency= or ordered= on such a function",
-                f"{read.name} {reason}, so its calls run one after the other",
-                depth=2,
+            option = "concurrency=" if options.concurrency else "ordered="
+            raise ConfigError(
+                f"{read.name} makes its calls one after the other, so it has no {option}",
+                hint=f"leave {option} out. For calls that overlap, make it an async def, or give it"
+                " timeout= and concurrency=",
             )
         if read.state_type is Any:
             raise TopologyError(
@@ -490,24 +486,13 @@ def add_fold(
     check_arguments(read, [("its state", UNSET), given_by(source._as_node())])
     check_returns(read, wants_result=True)
     state_type = _state_type(read)
-    parent = _keyed(source, name, options)
-    if options.window is not None and _is_regrouped_table(parent) and not options.drop_empty:
-        parent = replace_with_key_node(parent)
-        if options.by is None and isinstance(source, Stream):
-            source._node = parent
-    node = _fold_node(app, parent, name, options)
+    node = _fold_node(app, _keyed(source, name, options), name, options)
     node.state_serde = node.value_serde = serde_for(state_type)
     node.function = function
     node.init = first_state(read.name, state_type, options.init)
     node.takes_context = read.takes_context
     node.takes_deletes = read.takes_none(1) and options.window is None and not node.folds_rows
     return node
-
-
-def _is_regrouped_table(node: Node) -> TypeGuard[TableKeyNode]:
-    """Whether it is a `by` that nothing follows yet, on a table whose rows are not windows."""
-    is_unused = isinstance(node, TableKeyNode) and not node.children
-    return is_unused and node.parents[0].window_of_rows is None
 
 
 def add_latest(

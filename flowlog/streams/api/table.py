@@ -43,7 +43,6 @@ from flowlog.streams.topology.graph.nodes import (
 from flowlog.streams.topology.graph.table_rows import check_may_read
 from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 
-from .deprecated import open_windows_error, warn_deprecated
 from .indexes import Indexable
 from .migrating import add_migration
 from .selectors import Fields
@@ -412,9 +411,10 @@ class WindowedTable[K, V](_TableBase[Windowed[K], V], Indexable[K, V, Window[V]]
     ) -> Stream[Selected, V]:
         """Group the closed windows by another key.
 
-        If the table emits windows before they are final, a step that would count each several times
-        is refused when the app starts.
+        Raises:
+            TopologyError: the table emits windows before they are final.
         """
+        self._check_final()
         return super().group_by(key_of, name=name, key=key, partitions=partitions)
 
     def filter(
@@ -438,17 +438,16 @@ class WindowedTable[K, V](_TableBase[Windowed[K], V], Indexable[K, V, Window[V]]
     def _check_final(self) -> None:
         node = self._as_node()
         if isinstance(node, FoldNode) and not node.emits_on_close:
-            raise open_windows_error(node.name)
+            raise TopologyError(
+                f"the windows of {node.name} change until they close: each would count several times",
+                hint='emit="close" emits each window once; for open windows, .to_table(name="...")'
+                " first; for the changes, @app.stream(table)",
+            )
 
     @property
     def local(self) -> LocalWindows[K, V]:
         """The partitions in this process."""
         return LocalWindows(self._local_reader())
-
-    def local_windows(self, key: K, *, since: Time | None = None) -> list[Window[V]]:
-        """Deprecated: use `table.local.windows`."""
-        warn_deprecated("table.local_windows()", "use table.local.windows()")
-        return self.local.windows(key, since=since)
 
     async def windows(
         self,

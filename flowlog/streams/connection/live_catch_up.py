@@ -126,11 +126,6 @@ class LiveCatchUp(CatchUp):
                 return msgspec.json.decode(answer, type=CatchUpAnswer)
         except (OSError, msgspec.MsgspecError) as error:
             return f"{address} does not respond: {error}"
-        if response.status in (404, 405):
-            raise tables.other_code_error(
-                "wait for it: its workers run flowlog 0.5.0 or earlier",
-                hint="upgrade the workers, or run this program with the live version's code",
-            )
         return f"{address} says: {answer[:500].decode(errors='replace')}"
 
 

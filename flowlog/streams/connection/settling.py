@@ -43,7 +43,7 @@ class Settling:
         wait_s = TIMING.wait_s if wait_ms is None else wait_ms / 1000
         self._end_s = time.monotonic() + wait_s + MARGIN_S
         self.extra_s = wait_s + MARGIN_S if wait_ms is None else 0.0
-        """Programs of releases without `wait` have timeouts that do not allow for the default."""
+        """The time that does not count against the caller's timeout: the app's `wait`, if it is the default."""
         timed = timed_topics(topology).intersection(topics)
         positions = admin.positions(topology.app) if timed else {}
         self.goals_ms = {

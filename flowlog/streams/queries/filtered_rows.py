@@ -217,7 +217,7 @@ def _in_order(ranges: Sequence[ValueRange], order: RowOrder) -> list[ValueRange]
 
 
 def _spellings(serde: Serde[Any], text: str) -> set[bytes]:
-    """The bytes that SQL shows as this key. The first release wrote some keys in quotes."""
+    """The bytes that SQL shows as this key. An app may spell its keys with JSON's quotes."""
     keys = {text.encode()}
     if serde != STR:
         keys.add(json.dumps(text, ensure_ascii=False).encode())

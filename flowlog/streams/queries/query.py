@@ -105,18 +105,17 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
 
     next: where to resume; None if there are no more rows.
     position: the input offsets that the rows reflect, as `{"clicks-3": 9120}`.
-    commit_number: the rows are of this commit of their task, or a later one; 0 from a standby or 0.5.0.
+    commit_number: the rows are of this commit of their task, or a later one; 0 from a standby.
     lag: the serving standby's lag in changelog records; None if not served by a standby.
     complete_since_ms: windows before this time may be past their retention.
-    snapshot: for a filtered read, "held", or "lost" if the read must start again. It is "" from a
-        worker of 02b56778, which sends all rows. The snapshot of a `snapshot_id` may be "lost" too.
+    snapshot: for a filtered read, "held", or "lost" if the read must start again. The snapshot
+        of a `snapshot_id` may be "lost" too.
     snapshot_id: with an index or a gathered view, the snapshot that the next page must come from.
     events: None unless they were asked for, and the worker has an index of them.
-    index_checksums: of the index that was read. A worker of 02b56778 reads none, and scans instead.
+    index_checksums: of the index that was read. The answer to a query of an index must have them.
     index_tags: if no row matches, the types of the values in some other entry.
     index_failure: between workers, the message of an INDEX_FAILED.
     partitions: the answer to `Forwarded.keys`: a page for each partition that the worker could read.
-        It is None from a worker up to 0.4.0, which ignores those keys.
     """
 
     rows: list[Row]

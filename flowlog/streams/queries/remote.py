@@ -53,8 +53,8 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
 
     app, topic_id: the intended recipient; a worker of another app or cluster may have taken over
         the address.
+    partition_count: how many partitions the sender believes the table to have.
     stale_ok: whether a standby may serve the query.
-    partition_count: how many partitions the sender believes the table to have; 0 in earlier releases.
     types, retired: the `row_types` and `retired_types` of the sender's code.
     keys: by partition, the keys to look up in the query's table, instead of the query itself.
     """
@@ -63,8 +63,8 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
     topic_id: str
     partition: int
     query: Query = msgspec.field(name="question")
+    partition_count: int
     stale_ok: bool = False
-    partition_count: int = 0
     types: Types = frozenset()
     retired: Types = frozenset()
     keys: dict[int, list[bytes]] = {}
@@ -168,7 +168,7 @@ class RoutedTables(LocalTables):
     def _has_moved_from(self, topic_id: str, sub_topology: SubTopology) -> bool:
         """Whether a table is behind an outbox, and the sender expects it in the task of the aggregate.
 
-        A client of 0.5.0 does, and so does one that has connected before the move.
+        A client that has connected before the move does.
         """
         topology = self._worker.topology
         if not topic_id or not (name := topology.outboxes.get(sub_topology.sources[0].topic.name)):
@@ -210,9 +210,9 @@ class RoutedTables(LocalTables):
             self._worker.topology.app,
             self._topic_id(sub_topology),
             min(keys),
-            key_query(route.table, b""),  # It costs little if an earlier release answers it.
-            False,
+            key_query(route.table, b""),  # The worker takes only the table from it.
             route.partition_count,
+            False,
             *self._types_of(node),
             keys=keys,
         )
@@ -334,8 +334,8 @@ class RoutedTables(LocalTables):
             self._topic_id(sub_topology),
             partition,
             query,
-            options.stale_ok,
             partition_count,
+            options.stale_ok,
             *self._types_of(node),
         )
         if owner is None:
@@ -366,7 +366,7 @@ class RoutedTables(LocalTables):
         if page.index_failure:
             raise index_failure(page.index_failure)
         if not page.index_checksums:
-            return "its worker runs a release of flowlog without indexes"
+            return "its worker has ignored the index: upgrade flowlog there"
         if has_other_index(self.placed(query.table).node, query, page):
             return f"its worker has another definition of index {query.index}"
         return page

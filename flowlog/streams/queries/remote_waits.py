@@ -14,7 +14,6 @@ import msgspec
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import ConfigError
-from flowlog.streams.errors import StateError
 from flowlog.web.client import open_request
 
 from .local import PAUSE_S, ReadOptions
@@ -23,7 +22,6 @@ PATH: Final = "/v1/waits/{table}"
 WAIT_MAX_S: Final = 3_600.0
 GRACE_S: Final = 2.0
 """A worker may answer this long after the timeout."""
-_NO_ROUTE: Final = "its release cannot wait for a write"
 
 
 class WaitRequest(msgspec.Struct, frozen=True):
@@ -93,13 +91,8 @@ def let_a_worker_wait(
                 raise timeout_error(table, options.wait_s, answer.waits_for)
             else:
                 return
-        if is_repeated and set(problems) == {_NO_ROUTE}:
-            raise StateError(
-                f"the workers of {request.app} run flowlog 0.5.0 or earlier, which has no after=",
-                hint="upgrade them. Until then, call caught_up(sinks=False) before the read",
-            )
         if is_repeated and time.monotonic() + PAUSE_S >= end_s:
-            reason = next((text for text in problems if text != _NO_ROUTE), "none serves queries")
+            reason = problems[0] if problems else "none serves queries"
             raise timeout_error(table, options.wait_s, f"a worker: {reason}")
         time.sleep(PAUSE_S if is_repeated else 0)
         is_repeated = True
@@ -122,6 +115,4 @@ def _ask(access: HttpSettings, address: str, table: str, request: WaitRequest) -
             return msgspec.json.decode(body, type=WaitAnswer)
     except (OSError, msgspec.MsgspecError) as error:
         return f"{address} does not respond: {error}"
-    if response.status in (404, 405):
-        return _NO_ROUTE
     return f"{address} says: {body[:500].decode(errors='replace')}"

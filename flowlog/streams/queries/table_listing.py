@@ -108,7 +108,7 @@ def _misfits(table: ListedTable, node: StoreNode) -> Iterator[str]:
         key = PartType.from_json(table.key_type)
         value = PartType.from_json(table.value_type)
     except ValueError:
-        yield "its worker runs a release of flowlog whose types this one cannot read"
+        yield "its worker runs a newer release of flowlog, whose types this one cannot read"
         return
     own_key = node.state_key_serde
     own_value = node.result_serde

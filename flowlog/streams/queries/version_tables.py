@@ -21,7 +21,7 @@ from flowlog.streams.activity.rights import table_right
 from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.graph.names import STAGED_SUFFIX, name_and_version, repartition_topic
+from flowlog.streams.topology.graph.names import STAGED_SUFFIX, repartition_topic
 from flowlog.streams.topology.topology import PlacedStore, SubTopology, TaskId, Topology
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.web.client import AccessError
@@ -249,17 +249,6 @@ class OtherVersionTables(VersionTables):
         """The error for a table or an index that the client's code cannot read in this version."""
         message = f"{self._watch.both_versions(self.live)}, which cannot read {subject}: {reason}"
         return StateError(message, code=code, hint=_SAME_CODE_HINT)
-
-    def other_code_error(self, action: str, *, hint: str) -> StateError:
-        """The error for a call that needs this version's code. `action` follows "cannot"."""
-        is_older = (
-            name_and_version(self._code.app).version < name_and_version(self.live.app).version
-        )
-        return StateError(
-            f"{self._watch.both_versions(self.live)}, which cannot {action}",
-            code="APP_REPLACED" if is_older else "APP_NOT_REBUILT",
-            hint=hint,
-        )
 
     def _ask_worker(self, address: str, request: Forwarded, timeout_s: float) -> Page | str:
         query = request.query

@@ -1,6 +1,6 @@
 """The token of a write: a text that names its record, so that a read in any process can wait for it.
 
-**Boundary:** programs pass tokens to workers of other releases.
+**Boundary:** programs keep tokens, and pass them to other processes.
 
 `r~orders~3~17~5f0c21aa` is the record at offset 17 of partition 3 of the topic `orders`, whose id has that
 checksum. The token of a command's outcome begins with `c`. Neither a topic's name nor a scan's cursor has a `~`.

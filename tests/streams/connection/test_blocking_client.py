@@ -9,7 +9,6 @@ from typing import get_overloads
 import pytest
 
 import flowlog as fl
-from flowlog.streams import testing
 from flowlog.streams.queries.reading import Reader, read_options
 
 CLASSES = fl.App, fl.Topic, fl.Table, fl.WindowedTable, fl.GlobalTable
@@ -158,7 +157,7 @@ def test_no_sender_writes_to_a_table_that_the_app_computes(app):
 
 
 def test_the_driver_has_a_public_name_that_pytest_does_not_collect(app):
-    assert type(app.test()) is fl.TestDriver is testing.TopologyTestDriver
+    assert type(app.test()) is fl.TestDriver
     assert fl.TestDriver.__test__ is False
 
 

@@ -13,7 +13,6 @@ import pytest
 import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.connection import live_catch_up
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.queries import version_tables
@@ -427,7 +426,7 @@ def test_a_replaced_worker_that_hangs_is_not_believed(deployment):
                 call()
 
 
-def test_caught_up_says_why_other_code_cannot_wait(deployment, monkeypatch):
+def test_caught_up_says_why_other_code_cannot_wait(deployment):
     new, goes_on = deployment.new, threading.Event()
     with closing(SimpleNamespace(close=goes_on.set)):
         hangs = threading.Event()
@@ -437,9 +436,6 @@ def test_caught_up_says_why_other_code_cannot_wait(deployment, monkeypatch):
         deployment.order("ada", 1)
         with refused("TIMED_OUT", f"{deployment.name}-orders-", live=1):
             new.client.caught_up(timeout="2s")
-    monkeypatch.setattr(live_catch_up, "PATH", "/v1/not-in-earlier-releases")
-    with refused("APP_NOT_REBUILT", "0.5.0", live=1):
-        new.client.caught_up()
 
 
 def test_a_write_is_waited_for_with_the_code_of_either_version_and_across_a_switch(deployment):

@@ -15,7 +15,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.connection.commands import Outcome
-from flowlog.streams.queries import remote_waits, version_tables
+from flowlog.streams.queries import version_tables
 from flowlog.streams.queries.client import QueryClient
 from flowlog.streams.queries.write_tokens import write_of
 from flowlog.streams.runtime.tasks.task import Task
@@ -299,10 +299,6 @@ def test_each_route_waits_for_a_token_and_says_why_it_cannot(serve, monkeypatch)
     assert served.client.get(served.shop.per_customer, "bob", after=unknown, wait=WAIT) == 2
     with pytest.raises(ConfigError, match="does not reach table per_visitor"):
         served.client.get(served.shop.per_visitor, "bob", after=first)
-
-    monkeypatch.setattr(remote_waits, "PATH", "/v1/unknown/{table}")
-    with pytest.raises(FlowlogError, match=r"run flowlog 0\.5\.0 or earlier"):
-        served.client.get(served.shop.per_customer, "bob", after=first)
 
 
 @pytest.mark.thorough

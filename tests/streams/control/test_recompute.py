@@ -26,7 +26,7 @@ from flowlog.streams.control.commands.recompute.recompute import Recompute
 from flowlog.streams.control.commands.recompute.rereading import reread
 from flowlog.streams.control.resources.connector_runs import outside_run
 from flowlog.streams.errors import ProcessingError
-from flowlog.streams.testing import TopologyTestDriver
+from flowlog.streams.testing import TestDriver
 from flowlog.streams.topology.identity.step_digests import StepDigests
 
 SHOP = """
@@ -107,7 +107,7 @@ class Dev:
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.risks = folder, ""
-        self.driver: TopologyTestDriver | None = None
+        self.driver: TestDriver | None = None
 
     def load(self, code: str, rates: str = RATES):
         for name, text in ("rates", rates), ("edited_shop", code):

@@ -37,7 +37,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> Any:
     worker = Mock(topology=app.topology(), owners=world.owners, running=lambda: {TASK: task})
     worker.configure_mock(member_id=lambda: "me", topic_id=lambda _: "", standby_of=lambda *_: None)
     world.ask = lambda **options: RoutedTables(worker).answer(
-        Forwarded("shop", "", 0, Query("counts"), **options)
+        Forwarded("shop", "", 0, Query("counts"), 1, **options)
     )
     world.worker = worker
     return world

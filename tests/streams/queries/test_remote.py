@@ -28,7 +28,7 @@ def test_a_question_for_another_app_or_cluster_is_refused(
     app: str, topic_id: str, said: str
 ) -> None:
     with pytest.raises(NotHereError, match=said):
-        RoutedTables(idle_worker()).answer(Forwarded(app, topic_id, 0, Query("counts")))
+        RoutedTables(idle_worker()).answer(Forwarded(app, topic_id, 0, Query("counts"), 1))
 
 
 def test_a_copy_of_any_worker_answers_for_one_that_is_away(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,7 +73,7 @@ def test_code_from_before_a_migration_exchanges_no_rows(monkeypatch, client, wor
 
 
 @pytest.mark.parametrize(
-    ("checksums", "said"), [((), "without indexes"), (("any:1", "3:1"), "another definition")]
+    ("checksums", "said"), [((), "upgrade flowlog"), (("any:1", "3:1"), "another definition")]
 )
 def test_only_the_same_index_of_another_worker_counts(monkeypatch, checksums, said):
     page = Page([Row(b"k", b"k", b"3", 5)], partition=0, index_checksums=checksums)

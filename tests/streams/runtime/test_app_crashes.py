@@ -17,7 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import flowlog as fl
-from flowlog.streams.testing import CrashPoint, TopologyTestDriver
+from flowlog.streams.testing import CrashPoint, TestDriver
 
 SIZE_MS, GRACE_MS = 10, 5
 
@@ -98,7 +98,7 @@ crashes = st.builds(
 actions = st.lists(st.one_of(st.builds(Send, lines), crashes, st.just(Commit())), max_size=25)
 
 
-def run(example: Words, todo: list[Any], t: TopologyTestDriver) -> None:
+def run(example: Words, todo: list[Any], t: TestDriver) -> None:
     """Nothing is committed but by `Commit` and at the end."""
     with t.one_commit():
         for action in todo:
@@ -125,7 +125,7 @@ def test_tables_are_the_same_whatever_happens(todo: list[Any], partitions: int) 
             _check_windows(example, t, sent)
 
 
-def _check_windows(example: Words, t: TopologyTestDriver, sent: list[Line]) -> None:
+def _check_windows(example: Words, t: TestDriver, sent: list[Line]) -> None:
     """With one partition the order of records is known, and so is what is late."""
     expected: dict[tuple[str, int], Total] = {}
     late = 0

@@ -213,7 +213,7 @@ def check_workers(activity: AppActivity, app: str, has_run: bool) -> Iterator[Fi
 def check_worker_versions(activity: AppActivity) -> Iterator[Finding]:
     """One finding for each worker that can be read. `check_workers` reports the others."""
     for worker in activity.workers:
-        if report := worker.report:
+        if (report := worker.report) and report.flowlog_version:
             message = f"the worker at {worker.address} runs flowlog {report.flowlog_version}"
             yield Finding("worker-version", "ok", message)
 

@@ -112,7 +112,7 @@ function gathering({ is_gathered, why_not_gathered, flaw }) {
 
 function View({ view }) {
   const bounds = Object.entries(view.bounds);
-  return html`<${Card} title=${`View ${view.name}`} note=${view.is_gathered != null && gathering(view)}>
+  return html`<${Card} title=${`View ${view.name}`} note=${gathering(view)}>
     <pre class="block">${view.plan}</pre>
     ${bounds.length > 0 && html`<${Table} columns=${BOUND_COLUMNS} rows=${bounds} />`}
   <//>`;
