@@ -1,15 +1,10 @@
-"""Defines the internal topics that hold the state of groups, transactions and share groups.
-
-It also lowers the segment size that earlier releases gave the first two.
-"""
+"""Defines the internal topics that hold the state of groups, transactions and share groups."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
-
-import anyio
 
 from flowlog.base.clock import Clock
 from flowlog.broker.admin.topics import (
@@ -20,13 +15,9 @@ from flowlog.broker.admin.topics import (
     NewTopic,
 )
 from flowlog.broker.config.broker_config import BrokerConfig
-from flowlog.broker.controller.controller import Controller
-from flowlog.broker.controller.image import MetadataImage, ResourceType
-from flowlog.broker.controller.records import ConfigRecord
 from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.shard_runtime.machine import CommitLog
 from flowlog.broker.shard_runtime.partition_commit_log import PartitionCommitLog
-from flowlog.errors import KafkaError
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,30 +69,3 @@ SHARE_STATES: Final = CoordinatorTopic(
 )
 """Only the coordinator may delete obsolete records from this topic."""
 COORDINATOR_TOPICS: Final = (OFFSETS, TRANSACTIONS, SHARE_STATES)
-
-FORMER_SEGMENT_BYTES: Final = str(100 * 2**20)
-"""The segment size that releases up to 0.2.0 gave these topics, which is Kafka's default.
-
-The size matters because a coordinator loads its whole newest segment.
-"""
-RETRY_S: Final = 5.0
-
-
-async def shrink_former_segments(controller: Controller, config: BrokerConfig) -> None:
-    """Return once no topic has the former default. Only the active controller can change them."""
-
-    def decide(image: MetadataImage) -> list[ConfigRecord]:
-        records = []
-        for topic in OFFSETS, TRANSACTIONS:
-            key = f"{topic.prefix}.segment.bytes"
-            own = image.overrides(ResourceType.TOPIC, topic.name)
-            if own.get("segment.bytes") == FORMER_SEGMENT_BYTES and not config.is_given(key):
-                size = str(config.integer(key))
-                records.append(ConfigRecord(ResourceType.TOPIC, topic.name, "segment.bytes", size))
-        return records
-
-    while decide(controller.image):
-        try:
-            await controller.change_for_client(decide)
-        except KafkaError:
-            await anyio.sleep(RETRY_S)

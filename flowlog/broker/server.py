@@ -61,7 +61,7 @@ from flowlog.broker.storage.files.file_system import FileSystem
 
 from .acls.authorizer import Authorizer
 from .apis import load_apis
-from .coordinator_topics import shrink_former_segments
+from .controller.migrating import migrate_settings
 from .storage.unfinished_restore import check_restore_finished
 
 if TYPE_CHECKING:
@@ -210,7 +210,7 @@ class BrokerServer:
             assert self._coordinators is not None
             self._tasks.start_soon(self._coordinators.run)
         self._tasks.start_soon(self._coordinators.load_all)
-        self._tasks.start_soon(shrink_former_segments, node.controller, self.config)
+        self._tasks.start_soon(migrate_settings, node.controller, self.config)
         housekeeping = Housekeeping(node, self._connections, self._request_memory, self._clock)
         self._tasks.start_soon(housekeeping.run)
         if tiering is not None:

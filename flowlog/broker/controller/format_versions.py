@@ -18,8 +18,8 @@ from flowlog.records.record import iter_records
 
 from .control_records import MAX_BATCH_BYTES, NAMES, KRaftVersion, decode_control_record
 from .image import FEATURES, KRAFT_VERSION
-from .json_records import is_json
 from .metadata_log import TOPIC_ID
+from .migrating import needs_migration
 from .records import FeatureLevelRecord, UnknownRecordError, decode_record
 from .snapshot import find_snapshots
 
@@ -61,7 +61,7 @@ def _feature_levels(encoded: bytes) -> Iterator[tuple[str, int]]:
         for record in iter_records(batch, max_decompressed_bytes=MAX_BATCH_BYTES):
             if batch.is_control:
                 yield from _kraft_level(record.key or b"", record.value or b"")
-            elif not is_json(record.value):
+            elif not needs_migration(record.value):
                 decoded = decode_record(record.value or b"")
                 if isinstance(decoded, FeatureLevelRecord):
                     yield decoded.name, decoded.feature_level

@@ -11,7 +11,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import islice
 from typing import Final
 from uuid import UUID
 
@@ -38,7 +37,7 @@ from .control_records import (
     read_control_batch,
 )
 from .image import MetadataImage
-from .json_records import is_json, read_json_log
+from .migrating import migrate_log
 from .records import MetadataRecord, encode_record
 from .snapshot import (
     Snapshot,
@@ -99,13 +98,19 @@ class PartitionMetadataLog:
     # Reading
 
     def load(self) -> MetadataImage:
-        """Build the image from the newest snapshot and the log. A JSON log is converted.
+        """Build the image from the newest snapshot and the log, after any migration.
 
         Raises:
             FlowlogError: the log is damaged, or the snapshot that it begins with is missing.
             StorageError: a record that this flowlog does not know, or the disk refused.
         """
         with _damage_named():
+            migrate_log(
+                self._log,
+                self._newest_snapshot(),
+                keep_cluster_id=self.keep_cluster_id,
+                write_snapshot=self._write_first_snapshot,
+            )
             snapshot_id = self._settle_start()
             image = MetadataImage()
             if snapshot_id is not None:
@@ -116,18 +121,10 @@ class PartitionMetadataLog:
         return image
 
     def _settle_start(self) -> SnapshotId | None:
-        """Return the newest snapshot, after ensuring that the log reaches its end offset.
-
-        A log of JSON records becomes a snapshot first, and is deleted only once that is on disk. A
-        crash may leave the snapshot with all or part of the old log.
-        """
-        log = self._log
+        """Return the newest snapshot, after ensuring that the log reaches its end offset."""
         newest = self._newest_snapshot()
-        has_json = any(is_json(record.value) for record in islice(log.reader.records(), 1))
-        if has_json and (newest is None or newest.end_offset < log.log_end_offset):
-            newest = self._convert()
-        if newest is not None and (has_json or log.log_end_offset < newest.end_offset):
-            log.truncate_fully_and_start_at(newest.end_offset)
+        if newest is not None and self._log.log_end_offset < newest.end_offset:
+            self._log.truncate_fully_and_start_at(newest.end_offset)
         return newest
 
     def _newest_snapshot(self) -> SnapshotId | None:
@@ -136,14 +133,8 @@ class PartitionMetadataLog:
         entries = self._files.list_dir(self._log.directory)
         return max(find_snapshots(entry.name for entry in entries), default=None)
 
-    def _convert(self) -> SnapshotId:
-        """Convert the JSON records to a snapshot."""
-        logger.info("the metadata log of an earlier flowlog is converted to Kafka's format")
-        cluster_id, records = read_json_log(
-            record.value or b"" for record in self._log.reader.records()
-        )
-        if cluster_id:
-            self.keep_cluster_id(cluster_id)
+    def _write_first_snapshot(self, records: Sequence[MetadataRecord]) -> SnapshotId:
+        """Store these records in place of all that the log has."""
         snapshot_id = SnapshotId(self._log.log_end_offset, FIRST_EPOCH)
         snapshot = Snapshot(
             snapshot_id, records, voters=(self._me,), last_timestamp_ms=self._now_ms()

@@ -1,4 +1,4 @@
-"""A metadata log of JSON records becomes one of Kafka's, with a power cut at any moment."""
+"""The migrations of a broker's metadata, with a power cut at any moment."""
 
 from __future__ import annotations
 
@@ -8,11 +8,15 @@ from collections.abc import Sequence
 from itertools import count
 from uuid import UUID
 
+import anyio
 import pytest
 
+from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.control_records import Voter
-from flowlog.broker.controller.image import MIGRATING_DIRECTORY, MetadataImage
+from flowlog.broker.controller.controller import Controller
+from flowlog.broker.controller.image import MIGRATING_DIRECTORY, MetadataImage, ResourceType
 from flowlog.broker.controller.metadata_log import TOPIC, TOPIC_ID, PartitionMetadataLog
+from flowlog.broker.controller.migrating import migrate_settings
 from flowlog.broker.controller.records import (
     BrokerEndpoint,
     ClientQuotaRecord,
@@ -132,7 +136,7 @@ class PowerCut(OSError):
     """Nothing more reaches the disk."""
 
 
-def start_until(cut: int, files: MemoryFiles) -> bool:
+def start_until(cut: int, files: MemoryFiles, work=start) -> bool:
     """Start with power for that many operations on the disk; whether they were enough."""
     left = cut
 
@@ -143,7 +147,7 @@ def start_until(cut: int, files: MemoryFiles) -> bool:
 
     files.fail_when(fail)
     try:
-        start(files)
+        work(files)
     except OSError:
         return False
     return True
@@ -191,3 +195,59 @@ def test_without_its_snapshot_a_log_is_refused() -> None:
 def test_a_record_that_is_none_among_others_is_refused(value: str) -> None:
     with pytest.raises(StorageError, match="metadata record"):
         start(disk_of_earlier_flowlog([OF_EARLIER_FLOWLOG[0], value]))
+
+
+COORDINATOR_TOPICS = "__consumer_offsets", "__transaction_state"
+LARGE, SMALL = str(100 * 2**20), str(4 * 2**20)
+
+
+def disk_with_segments_of(size: str) -> MemoryFiles:
+    files = MemoryFiles()
+    directory, log, _ = start(files)
+    log.begin_epoch()
+    for number, name in enumerate((*COORDINATOR_TOPICS, "clicks"), 10):
+        log.append_now(
+            [TopicRecord(name, UUID(int=number)), ConfigRecord(2, name, "segment.bytes", size)]
+        )
+    directory.close()
+    return files
+
+
+def migrate(files: MemoryFiles, properties=None) -> None:
+    _, log, image = start(files)
+    log.begin_epoch()
+    controller = Controller(log, image)
+    # A broker would try again for ever, and a power cut ends that.
+    controller.change_for_client = controller.change
+    anyio.run(migrate_settings, controller, BrokerConfig.from_properties(properties or {}))
+
+
+def segment_sizes(files: MemoryFiles) -> list[str]:
+    image = start(files)[2]
+    return [image.overrides(ResourceType.TOPIC, name)["segment.bytes"] for name in image.topics]
+
+
+@pytest.mark.parametrize(
+    ("size", "properties", "expected"),
+    [
+        (LARGE, {}, [SMALL, SMALL, LARGE]),
+        (LARGE, {"offsets.topic.segment.bytes": LARGE}, [LARGE, SMALL, LARGE]),
+        ("50000000", {}, ["50000000"] * 3),
+    ],
+)
+def test_coordinators_get_small_segments_unless_a_size_was_chosen(size, properties, expected):
+    files = disk_with_segments_of(size)
+    migrate(files, properties)
+    assert segment_sizes(files.crash_clone(random.Random(0))) == expected
+
+
+def test_after_a_power_cut_at_any_moment_the_next_start_sets_the_segment_sizes():
+    before = disk_with_segments_of(LARGE)
+    for cut in count():
+        files = before.crash_clone(random.Random(0))
+        is_done = start_until(cut, files, migrate)
+        files = files.crash_clone(random.Random(cut))
+        migrate(files)
+        assert segment_sizes(files.crash_clone(random.Random(0))) == [SMALL, SMALL, LARGE]
+        if is_done:
+            return
