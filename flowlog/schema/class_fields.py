@@ -100,7 +100,7 @@ FILLED = TypeVar("FILLED")
 def is_generic(hint: Any) -> bool:
     """Whether an annotation has a type variable. `Annotated[int, T]` says that `int` has filled one.
 
-    Sinks need to know, because earlier releases made JSON columns for such fields. They did the same
+    Sinks need to know, because the plain form of such a field's column is JSON text. The same holds
     for the types that a step takes from `Serde.row_type`, so those have this mark too.
     """
     parts = hint, *getattr(hint, "__parameters__", ()), *getattr(hint, "__metadata__", ())

@@ -14,11 +14,7 @@ def in_utc(value: datetime) -> datetime:
 
 
 def local_in_utc(value: datetime) -> datetime:
-    """Like `in_utc`, but a time without a zone is the worker's local time.
-
-    The release 02b56778 wrote times so. Its targets keep that rule, or a column would have two
-    meanings, and an upsert would miss a row whose key is a time.
-    """
+    """Like `in_utc`, but a time without a zone is the worker's local time."""
     try:
         return value.astimezone(UTC)
     except ValueError:  # Python finds no local offset on the first and last day of its calendar.

@@ -9,6 +9,7 @@ import pytest
 import flowlog as fl
 from flowlog.io.writing.arrow import schema_of, table_of
 from flowlog.io.writing.columns import layout_of
+from flowlog.io.writing.target_rules import MARKED
 from tests.io.lake import LATEST, NOTHING, Everything, run_of
 
 COLUMNS = layout_of(run_of(Everything), key=()).columns
@@ -16,7 +17,7 @@ COLUMNS = layout_of(run_of(Everything), key=()).columns
 
 def converted(*values, **decimals):
     rows = [msgspec.structs.astuple(one) for one in values]
-    table = table_of(COLUMNS, schema_of(COLUMNS, decimals), rows)
+    table = table_of(COLUMNS, schema_of(COLUMNS, decimals), rows, MARKED)
     return [Everything(**row) for row in table.to_pylist()]
 
 

@@ -14,6 +14,7 @@ import pytest
 import flowlog as fl
 from flowlog.io.writing.arrow import schema_of, table_of
 from flowlog.io.writing.columns import layout_of
+from flowlog.io.writing.target_rules import MARKED, UNMARKED
 from flowlog.streams.records import timestamp_ms_of
 from tests.schema.cases import in_tokyo
 
@@ -170,16 +171,14 @@ def test_a_standard_deviation_is_a_column_of_floats():
 
 
 @in_tokyo()
-def test_a_time_without_a_zone_keeps_its_clock_reading_except_in_an_older_target():
+def test_a_time_without_a_zone_keeps_its_clock_reading_except_in_an_unmarked_target():
     columns = layout(int, datetime).columns
 
-    def stored(value, is_legacy=True):
-        return table_of(columns, schema_of(columns, {}), [(1, value)], is_legacy=is_legacy)[1][
-            0
-        ].as_py()
+    def stored(value, rules=UNMARKED):
+        return table_of(columns, schema_of(columns, {}), [(1, value)], rules)[1][0].as_py()
 
     local = datetime(2026, 1, 1, 21)
-    assert stored(local, is_legacy=False) == local.replace(tzinfo=UTC)
+    assert stored(local, MARKED) == local.replace(tzinfo=UTC)
     assert stored(local) == NOON
     assert timestamp_ms_of(local) == timestamp_ms_of(NOON)
     assert stored(datetime(9999, 12, 31, 21)) == datetime(9999, 12, 31, 12, tzinfo=UTC)

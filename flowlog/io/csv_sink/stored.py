@@ -75,7 +75,7 @@ class Version(msgspec.Struct, frozen=True):
 
 
 class _Format(msgspec.Struct, frozen=True):
-    """The part of the state file that every release can read."""
+    """The part of the state file that is the same in every format."""
 
     format: int
 

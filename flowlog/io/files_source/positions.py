@@ -55,8 +55,8 @@ class Position(msgspec.Struct, frozen=True):
 
     digest: SHA-256 of the rows that were read, each with an LF. gone_ms: since when the file is missing.
     damaged: the file's stamp when its damage was reported as a bad row.
-    is_open: whether its last line had no line break; None if a release up to 0.3.0 has read it.
-    code_folder: where the code was that has read it; None for a release up to 0.4.0. See `moves`.
+    is_open: whether its last line had no line break; None if that is not known.
+    code_folder: where the code was that has read it; None if that is not known. See `moves`.
     forgotten: only for `EARLIER_FILES`; the last files whose positions were removed.
     """
 

@@ -84,7 +84,7 @@ def arrow_schema(name: str, stored: Any, columns: Sequence[Column], key_count: i
         if stored_field is None:
             problems.append(f"it has no column {column.name!r} ({own_type})")
             continue
-        is_json = column.legacy().kind == "json" and stored_field.field_type == types.StringType()
+        is_json = column.plain().kind == "json" and stored_field.field_type == types.StringType()
         try:
             arrow_type = (
                 pa.string() if is_json else _stored_type(field.type, stored_field.field_type)

@@ -20,6 +20,7 @@ from flowlog.io.writing.arrow import table_of
 from flowlog.io.writing.arrow_options import ColumnOptions
 from flowlog.io.writing.columns import layout_of
 from flowlog.io.writing.equal_keys import KeyChange, RememberedOwners
+from flowlog.io.writing.target_rules import TargetRules, rules_for
 from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch, SinkRun
 from flowlog.streams.losses import note_loss
 
@@ -30,7 +31,7 @@ from .schemas import arrow_schema, new_schema
 log: Final = logging.getLogger("flowlog.io.iceberg")
 
 _FORMAT: Final = "flowlog.format"
-"""A table that has offsets without this property was written by the release 02b56778."""
+"""The property that is the format mark; see `target_rules`."""
 _OFFSET: Final = "flowlog.offset."
 _ATTEMPTS: Final = 8
 _BACKOFF_S: Final = Backoff(0.02, 2.56)
@@ -46,11 +47,11 @@ class TableColumns:
         self.key_count = self.layout.key_count if run.is_table else 0
         columns = self.layout.columns
         for column in columns[: self.key_count]:
-            if column.legacy().kind == "float":
+            if column.plain().kind == "float":
                 raise ConnectorError(f"the key {column.name!r} is a float, which Iceberg forbids")
         # A key such as `int | float` is JSON text.
         columns = tuple(
-            column.legacy() if column.is_key and column.kind == "float" else column
+            column.plain() if column.is_key and column.kind == "float" else column
             for column in columns
         )
         self.new_schema = new_schema(columns, options.decimals, self.key_count)
@@ -169,7 +170,7 @@ class IcebergWriter:
         columns = self._layout.columns
         count = self._key_count
         schema = self._columns.arrow_schema(table)
-        convert = partial(table_of, is_legacy=_is_legacy(table))
+        convert = partial(table_of, rules=_rules_of(table))
         removed = convert(columns[:count], pa.schema(list(schema)[:count]), keys) if keys else None
         return write_files(table, convert(columns, schema, rows), removed)
 
@@ -183,7 +184,8 @@ class IcebergWriter:
                 for file in changes.added:
                     snapshot.append_data_file(file)
             stored = offset | {self._property(batch.partition, "checksum"): str(batch.checksum)}
-            transaction.set_properties(stored if _is_legacy(table) else stored | {_FORMAT: "2"})
+            mark = {_FORMAT: "2"} if _rules_of(table).takes_mark else {}
+            transaction.set_properties(stored | mark)
 
     def _load_for(self, batch: SinkBatch) -> Any:
         table = self._connection.load(self._name)
@@ -226,6 +228,7 @@ class IcebergWriter:
         return f"flowlog.{kind}.{self._run.id}.{partition}"
 
 
-def _is_legacy(table: Any) -> bool:
+def _rules_of(table: Any) -> TargetRules:
     names = table.properties
-    return _FORMAT not in names and any(name.startswith(_OFFSET) for name in names)
+    has_offsets = any(name.startswith(_OFFSET) for name in names)
+    return rules_for(has_mark=_FORMAT in names, is_begun=has_offsets)

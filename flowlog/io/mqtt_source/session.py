@@ -3,8 +3,8 @@
 MQTT cannot list a session's subscriptions, so the positions record them. A stored format:
 
     session: the client id.
-    filters: all that the source may have subscribed to. The release 02b56778 did not store them.
-    has_unknown_filters: the session is older than that list.
+    filters: all that the source may have subscribed to.
+    has_unknown_filters: the server had the session before that list was stored.
     former_sessions: the client ids before `client_id=` was changed.
 
 After a change of filters the session is corrected, because a clean session would lose the queue.

@@ -7,8 +7,8 @@
 FIRST is the offset that the partition had before, and NEXT the one that it has afterwards. Of the
 workers that go on from FIRST, one creates the commit. Whoever finds the newest commit finishes step 3.
 So the offset does not depend on the Parquet files, and their owner may delete them.
-TOKEN is random, and ends with a dot and the batch's checksum, except in releases before 0.3.0.
-SINK is a digest of the sink's id. Since 0.5.0, the file `_flowlog/id-SINK` has the id itself.
+TOKEN is random, and ends with a dot and the batch's checksum if that is known.
+SINK is a digest of the sink's id. Each writer notes the id itself in the file `_flowlog/id-SINK`.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ import pyarrow.parquet as pq
 from flowlog.io.writing.arrow import schema_of, table_of
 from flowlog.io.writing.arrow_options import ColumnOptions
 from flowlog.io.writing.columns import Column, layout_of
+from flowlog.io.writing.target_rules import rules_for
 from flowlog.schema.model import DataType
 from flowlog.streams.connectors.protocols import (
     ConnectorError,
@@ -39,7 +40,7 @@ log: Final = logging.getLogger("flowlog.io.parquet")
 _SHARED: Final = "was also written by another sink or topic, whose _offset is not comparable"
 _COLUMNS_FILE: Final = f"{STATE_FOLDER}/columns.json"
 _FORMAT_FILE: Final = f"{STATE_FOLDER}/format"
-"""A folder without this file was made by the release 02b56778."""
+"""The file that is the format mark; see `target_rules`."""
 _CHANGE_COLUMNS: Final = (
     Column("_offset", DataType("int"), False),
     Column("_deleted", DataType("bool"), False),
@@ -62,7 +63,8 @@ class ParquetWriter:
             store.create(_FORMAT_FILE, b"2")
             store.create(_COLUMNS_FILE, json.dumps(_type_names(schema), indent=1).encode())
             content = store.read_durable(_COLUMNS_FILE) or b"{}"
-        self._is_legacy = store.read_durable(_FORMAT_FILE) is None
+        has_mark = store.read_durable(_FORMAT_FILE) is not None
+        self._rules = rules_for(has_mark=has_mark, is_begun=True)
         self._schema = _folder_schema(content, self._columns, options)
         if store.create(_COLUMNS_FILE, content):
             raise ConnectorError(
@@ -103,7 +105,7 @@ class ParquetWriter:
         else:
             rows = list(map(tuple_of, batch.rows))
         file = pa.BufferOutputStream()
-        table = table_of(self._columns, self._schema, rows, is_legacy=self._is_legacy)
+        table = table_of(self._columns, self._schema, rows, self._rules)
         pq.write_table(table, file, compression="zstd")
         return bytes(file.getvalue())
 
@@ -140,13 +142,13 @@ def _columns_of(
 
 
 def _folder_schema(content: bytes, columns: tuple[Column, ...], options: ColumnOptions) -> Any:
-    """The columns' schema, with the types of 02b56778 where the folder's columns file has those.
+    """The columns' schema, with the types of `Column.plain` where the folder's columns file has those.
 
     Most readers take the columns of one file for those of all, and drop or cast the rest.
     """
     schema = schema_of(columns, options.decimals)
-    legacy = schema_of([column.legacy() for column in columns], {})
-    others = [field for field in legacy if field.name not in options.decimals]
+    plain = schema_of([column.plain() for column in columns], {})
+    others = [field for field in plain if field.name not in options.decimals]
     wanted = _type_names(schema)
     stored = json.loads(content)
     for field in others:

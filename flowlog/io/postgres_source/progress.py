@@ -45,7 +45,7 @@ class Origin(msgspec.Struct, frozen=True):
     labels: the values of the enums that are read, by their oid.
     retired_slot: the slot before `slot=` was changed, until it is dropped.
 
-    The release 02b56778 did not store the fields that have defaults.
+    A stored origin may lack the fields that have defaults. Those are then not known.
     """
 
     system_id: str

@@ -84,7 +84,10 @@ class SourceSetup:
         return note.owner if note and note.owner != self.owner else ""
 
     def owns_publication(self, name: str) -> bool:
-        """Whether the publication exists and is for this source alone. 02b56778 wrote no notes."""
+        """Whether the publication exists and is for this source alone.
+
+        Without a note of its owner, that takes the default name.
+        """
         note = ownership.notes(self.connection).get(name)
         return (
             (note.owner == self.owner if note else name == self._default_name)

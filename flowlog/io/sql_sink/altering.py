@@ -15,6 +15,7 @@ from typing import Final
 
 import sqlalchemy as sa
 
+from flowlog.io.writing.target_rules import MARKED
 from flowlog.streams.connectors.protocols import ConnectorError
 
 from .dialect import Dialect, TableChange, Target, execute, listed, quoted
@@ -42,7 +43,7 @@ class OwnColumns:
     def written(self) -> set[str]:
         """The columns whose values are the sinks' own.
 
-        The workers of earlier releases recorded none. That leaves those that each batch overwrites.
+        If none are recorded, that leaves those that each batch overwrites.
         """
         return set(self.roles or self.needed)
 
@@ -136,7 +137,7 @@ class TableAlteration:
         target = self._target
         columns = list(self._found.values())
         try:
-            converters_for(target, self._dialect, columns, is_legacy=False)
+            converters_for(target, self._dialect, columns, rules=MARKED)
             check_key(target, self._dialect.unique_indexes(self._connection))
         except ConnectorError:
             return False

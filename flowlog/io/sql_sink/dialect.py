@@ -19,6 +19,7 @@ from sqlalchemy.exc import DBAPIError
 from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.io.error_classes import ErrorClass
 from flowlog.io.writing.columns import Column, Layout
+from flowlog.io.writing.target_rules import MARKED, TargetRules
 from flowlog.streams.connectors.postponing import RowConflictError
 from flowlog.streams.connectors.protocols import Diagnosis
 
@@ -221,8 +222,8 @@ class Dialect(ABC):
     The methods that take a connection run within its transaction.
     """
 
-    is_legacy = False
-    """Whether the release 02b56778 has written the target. The writer sets it."""
+    rules: TargetRules = MARKED
+    """The rules of the target. The writer sets them."""
     staged_targets: Sequence[Target] = ()
     """If its statements run in a staged output's long transaction, all the tables that are written in it."""
     has_row_locks = True

@@ -10,6 +10,7 @@ from functools import partial
 import sqlalchemy as sa
 
 from flowlog.io.databases.urls import DatabaseUrl
+from flowlog.io.writing.target_rules import MARKED
 from flowlog.streams.connectors.clearing import TargetFacts
 from flowlog.streams.connectors.protocols import Diagnosis, OutsideResource
 
@@ -46,9 +47,9 @@ class SqlInspection:
                 yield Diagnosis("ok", f"the sink will create table {target.quoted}")
                 return
             columns = dialect.columns(connection)
-            is_legacy = has_offsets and offsets.is_legacy()
+            rules = offsets.rules() if has_offsets else MARKED
             added = columns_to_add(target, columns)
-            converters_for(target, dialect, columns, is_legacy=is_legacy, added=added)
+            converters_for(target, dialect, columns, rules=rules, added=added)
             check_key(target, dialect.unique_indexes(connection))
             yield Diagnosis("ok", f"the columns of table {target.quoted} fit the rows")
             for column in added:
@@ -149,7 +150,7 @@ class SqlInspection:
         postponed = postponed_table(self.target.schema)
         is_last = offsets.sinks() <= {*ids, FORMAT_MARK, REMOVED_MARK}
         names = [*ids, *(CHECKSUM_OF + sink_id for sink_id in ids)]
-        takes_marks = is_last and not offsets.is_legacy()
+        takes_marks = is_last and offsets.rules().takes_mark
         conditions: list[tuple[sa.Table, sa.ColumnElement[bool]]] = [
             (postponed, postponed.c.sink.in_(ids)),
             (keys_table(self.target.schema), sa.literal(is_last)),  # Its rows name no sink.
@@ -176,7 +177,7 @@ class SqlInspection:
         with self._transaction(only_reads=False) as (connection, offsets):
             for table, condition in self._own_rows(connection, offsets):
                 if table.name == name and self._has_rows(connection, table, condition):
-                    was_legacy = offsets.is_legacy()
+                    is_unmarked = not offsets.rules().takes_mark
                     connection.execute(table.delete().where(condition))
-                    if name == OFFSETS_TABLE and (was_legacy or offsets.sinks()):
+                    if name == OFFSETS_TABLE and (is_unmarked or offsets.sinks()):
                         offsets.mark(REMOVED_MARK)

@@ -40,7 +40,7 @@ class StoredOwners:
     def prepare(self, *, is_new_target: bool) -> None:
         """Create the table, and try the user's rights.
 
-        A user who was set up for the release 02b56778 may lack the privileges. That is a warning.
+        A user who lacks the privileges gets a warning.
         """
         table = self._table
         connection = self._connection

@@ -16,6 +16,7 @@ from typing import Final
 
 import sqlalchemy as sa
 
+from flowlog.io.writing.target_rules import TargetRules, rules_for
 from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch
 
 from .dialect import Target
@@ -23,9 +24,9 @@ from .own_tables import OFFSETS_TABLE, offsets_table
 
 CHECKSUM_OF: Final = "checksum of "
 FORMAT_MARK: Final = "flowlog format 2"
-"""A table that has offsets without this mark was written by the release 02b56778.
+"""The format mark; see `target_rules`.
 
-Its number is one more than the count of `row_counts`, or 0 if that is unknown. Earlier releases ignore it.
+Its number is one more than the count of `row_counts`, or 0 if that is unknown.
 """
 REMOVED_MARK: Final = "flowlog removed a sink"
 """The mark that a removed sink leaves behind.
@@ -85,9 +86,9 @@ class StoredOffsets:
     def has_other_sinks(self) -> bool:
         return bool(self.sinks() - {self._sink_id, FORMAT_MARK})
 
-    def is_legacy(self) -> bool:
+    def rules(self) -> TargetRules:
         sinks = self.sinks()
-        return bool(sinks) and FORMAT_MARK not in sinks
+        return rules_for(has_mark=FORMAT_MARK in sinks, is_begun=bool(sinks))
 
     def mark(self, mark: str) -> None:
         if mark not in self.sinks():

@@ -202,7 +202,7 @@ class Postgres(Dialect):
         table = target.quoted
         names = listed(target.names)
         keys = listed(target.key_names)
-        effects = WriteEffects(driver, target, is_legacy=self.is_legacy)
+        effects = WriteEffects(driver, target, self.rules)
         if deleted:
             doomed = self._keys.rows_with(self._stage(driver, keys, deleted))
             done = driver.execute(f"DELETE FROM {doomed}")

@@ -13,6 +13,7 @@ from typing import Any, Final
 import psycopg
 
 from flowlog.base.logs import RARELY
+from flowlog.io.writing.target_rules import MARKED, TargetRules
 from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis
 
 from .dialect import Target, quoted
@@ -62,11 +63,11 @@ class WriteEffects:
     """
 
     def __init__(
-        self, driver: psycopg.Connection[Any], target: Target, *, is_legacy: bool = False
+        self, driver: psycopg.Connection[Any], target: Target, rules: TargetRules = MARKED
     ) -> None:
         self._driver = driver
         self._target = target
-        self._is_legacy = is_legacy
+        self._rules = rules
         self.has_row_security = self._has_rules = has_triggers = False
         if driver.execute(_IS_PLAIN, [target.quoted]).fetchone() != (True,):
             [facts] = driver.execute(_FACTS, {"table": target.quoted})
@@ -133,7 +134,7 @@ class WriteEffects:
                 f"a write to table {table} had no effect", hint="drop its INSTEAD rule"
             )
         may_be_policy = self.has_row_security and what == "delete"
-        changes.check(table, what, is_legacy=self._is_legacy and not may_be_policy)
+        changes.check(table, what, may_skip=self._rules.lets_triggers_skip and not may_be_policy)
 
     def _commands_without_policy(self) -> list[str]:
         if not self.has_row_security:

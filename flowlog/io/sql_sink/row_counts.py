@@ -33,10 +33,10 @@ class RowCounter:
     def prepare(self, *, is_new_target: bool) -> None:
         """Begin to count, if the table has no row of a sink.
 
-        The workers of earlier releases did not count, so the count of their rows stays unknown.
+        The count of other rows stays unknown, and a table without the format mark has no place for one.
         """
         offsets = self._offsets
-        if self._dialect.is_legacy or (self._is_counting() and not is_new_target):
+        if not self._dialect.rules.takes_mark or (self._is_counting() and not is_new_target):
             return
         if is_new_target or offsets.sinks() == {FORMAT_MARK}:
             offsets.set_row_count(0)

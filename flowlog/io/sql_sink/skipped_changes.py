@@ -36,14 +36,10 @@ class SkippedChanges(NamedTuple):
         # An audit trigger writes the same number of rows for each reported row.
         return self.written == self.skipped and self.written % self.reported != 0
 
-    def check(self, table: str, what: str, *, is_legacy: bool) -> None:
-        """Raise BadRowError if a trigger has dropped a change.
-
-        It is only a warning for a table that the release 02b56778 has written, which let triggers
-        skip.
-        """
+    def check(self, table: str, what: str, *, may_skip: bool) -> None:
+        """Raise BadRowError if a trigger has dropped a change. With `may_skip`, that is only a warning."""
         if self.are_stored:
             return
-        if not is_legacy:
+        if not may_skip:
             raise BadRowError(f"a trigger of table {table} has skipped the {what}")
         log.warning("a trigger of table %s may have dropped a %s", table, what, extra=RARELY)

@@ -345,7 +345,9 @@ class Sqlite(Dialect):
                 if may_skip
                 else 0
             )
-            SkippedChanges(left, *counts).check(target.quoted, "delete", is_legacy=self.is_legacy)
+            SkippedChanges(left, *counts).check(
+                target.quoted, "delete", may_skip=self.rules.lets_triggers_skip
+            )
         counts = self._insert(driver, rows)
         if loose_matches:
             for row in rows:
@@ -354,7 +356,9 @@ class Sqlite(Dialect):
         if may_skip and (left := len(rows) - counts[0]):
             if target.is_keyed:
                 left = min(left, sum(not self._has_row(driver, row) for row in rows))
-            SkippedChanges(left, *counts).check(target.quoted, "row", is_legacy=self.is_legacy)
+            SkippedChanges(left, *counts).check(
+                target.quoted, "row", may_skip=self.rules.lets_triggers_skip
+            )
 
     def _insert(self, driver: sqlite3.Connection, rows: Sequence[Row]) -> tuple[int, int]:
         """Insert or upsert rows. Return the counts of `_run`.

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from flowlog.io.writing.columns import Column
-from flowlog.schema.clock_times import in_utc, local_in_utc
+from flowlog.io.writing.target_rules import MARKED, TargetRules
 from flowlog.streams.connectors.protocols import ConnectorError
 
 from .dialect import Convert, Dialect, Found, Target, UniqueIndex
@@ -38,7 +38,7 @@ def converters_for(
     dialect: Dialect,
     found: Sequence[Found],
     *,
-    is_legacy: bool,
+    rules: TargetRules,
     added: Sequence[Column] = (),
 ) -> list[tuple[int, Convert]]:
     """The converters of the columns, each with its place in a row.
@@ -65,7 +65,7 @@ def converters_for(
                 f" otherwise add it with the type {needed}, or {other}",
             )
         try:
-            convert = _converter(dialect, column, types[column.name], is_legacy)
+            convert = _converter(dialect, column, types[column.name], rules)
         except TypeError:
             raise ConnectorError(
                 f"column {column.name!r} of {table} is {types[column.name]}, which cannot hold"
@@ -95,21 +95,21 @@ def check_required(target: Target, dialect: Dialect, found: Sequence[Found]) -> 
 def can_hold(dialect: Dialect, column: Column, column_type: str) -> bool:
     """Whether a column of this type takes the values exactly."""
     try:
-        _converter(dialect, column, column_type, is_legacy=False)
+        _converter(dialect, column, column_type, MARKED)
     except TypeError:
         return False
     return True
 
 
 def _converter(
-    dialect: Dialect, column: Column, column_type: str, is_legacy: bool
+    dialect: Dialect, column: Column, column_type: str, rules: TargetRules
 ) -> Convert | None:
     """The converter of one column.
 
     A text column may fit both forms of a column. It then keeps the form that its rows have.
     """
-    first, second = (column.legacy(), column) if is_legacy else (column, column.legacy())
-    to_utc = local_in_utc if is_legacy else in_utc
+    plain = column.plain()
+    first, second = (plain, column) if rules.prefers_plain_columns else (column, plain)
     with suppress(TypeError):
-        return dialect.converter(first, column_type, to_utc)
-    return dialect.converter(second, column_type, to_utc)
+        return dialect.converter(first, column_type, rules.to_utc)
+    return dialect.converter(second, column_type, rules.to_utc)

@@ -13,6 +13,7 @@ from flowlog.base.logs import RARELY
 from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.io.writing.columns import Column
 from flowlog.io.writing.equal_keys import KeyChange
+from flowlog.io.writing.target_rules import MARKED
 from flowlog.streams.connectors.protocols import (
     BadRowError,
     SinkBatch,
@@ -136,12 +137,12 @@ class SqlWriter:
             is_new = not (has_table or (has_offsets_table and offsets.read()))
             if self._run.is_resync and not (is_new or has_table):
                 return
-            self._dialect.is_legacy = not is_new and has_offsets_table and offsets.is_legacy()
+            self._dialect.rules = offsets.rules() if has_offsets_table and not is_new else MARKED
             # The checks come before any change, because MySQL cannot roll back DDL.
             added = [] if is_new else self._check_table()
             if not has_offsets_table:
                 offsets.table.create(connection)
-            if not self._dialect.is_legacy:
+            if self._dialect.rules.takes_mark:
                 offsets.mark(FORMAT_MARK)
             if self._key_owners:
                 self._key_owners.prepare(is_new_target=is_new)
@@ -345,7 +346,7 @@ class SqlWriter:
         self._found = dialect.columns(self._connection)
         added = columns_to_add(target, self._found)
         self._converters = converters_for(
-            target, dialect, self._found, is_legacy=self._dialect.is_legacy, added=added
+            target, dialect, self._found, rules=self._dialect.rules, added=added
         )
         check_key(target, dialect.unique_indexes(self._connection))
         return added
@@ -365,7 +366,7 @@ class SqlWriter:
         columns = self._dialect.columns(self._connection)
         if columns != self._found:
             self._converters = converters_for(
-                self._target, self._dialect, columns, is_legacy=self._dialect.is_legacy
+                self._target, self._dialect, columns, rules=self._dialect.rules
             )
             self._found = columns
 

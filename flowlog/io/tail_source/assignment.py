@@ -82,7 +82,7 @@ class FileAssignment:
         naming = file.resembles.get(position.log)
         if position.is_skipped and file.is_in_pattern:  # The pattern was changed.
             return self._new_position(file, file.path)
-        if not position.path:  # 02b56778 took such a file for rotated by its name.
+        if not position.path:  # Then only the name says that the file was rotated.
             is_assumed = position.is_rotated and naming == "inserted" and not file.is_packed
             position = replace(
                 position, path=file.path, modified_ns=file.modified_ns, is_assumed=is_assumed

@@ -39,7 +39,7 @@ Naming = Literal["same", "appended", "inserted", "declared"]
 class Position(msgspec.Struct, frozen=True, omit_defaults=True):
     """The read position in one log file.
 
-    A stored format. The release 02b56778 has the fields up to `is_rotated`, and ignores the others.
+    A stored format.
 
     Attributes:
         log: the path that is written to, which is the key of the records.
@@ -47,7 +47,7 @@ class Position(msgspec.Struct, frozen=True, omit_defaults=True):
         head: the first bytes before the offset.
         check: CRC-32 of the last bytes before the offset.
         is_rotated: the file is no longer the one at `log`.
-        path: where the file was last seen.
+        path: where the file was last seen; "" if that is not known.
         target: where `log` led, if it is a link.
         born_ns: when the inode was made; 0 if that is not known.
         began_ns: when the first file with this content was made.

@@ -28,7 +28,7 @@ HELD_MAX: Final = 128
 _SINCE: Final = "since"
 """The position that holds the time of the newest rotated file at the first start."""
 _SEARCH: Final = "search"
-"""The position that holds `rotated=`. The release 02b56778, which searches fewer places, deletes it."""
+"""The position that holds `rotated=`."""
 _HINT: Final = (
     "If rotation moves files elsewhere, or names them otherwise, give rotated= their pattern"
 )
@@ -46,8 +46,8 @@ class LogTracker:
         self._search = LogSearch(pattern, rotated)
         stored = dict(stored)
         self._since_ns: int | None = stored.pop(_SINCE, None)
-        self._search_mark = {"log": "", "inode": 0, "rotated": rotated.text if rotated else ""}
-        self._is_new_search = stored.pop(_SEARCH, None) != self._search_mark
+        self._search_mark = {"rotated": rotated.text if rotated else ""}
+        self._is_new_search = stored.pop(_SEARCH, {}).get("rotated") != self._search_mark["rotated"]
         self.positions = msgspec.convert(stored, dict[str, Position])
         self.files: dict[str, LogFile] = {}
         self._found: dict[str, LogFile] = {}

@@ -12,12 +12,12 @@ import pyarrow as pa
 
 from flowlog.errors import ConfigError
 from flowlog.schema.arrow import ArrowUse, arrow_type
-from flowlog.schema.clock_times import in_utc, local_in_utc
 from flowlog.schema.model import DataType
 from flowlog.streams.connectors.protocols import BadRowError, ConnectorError
 from flowlog.streams.frames.arrays import MISFITS, array_codec
 
 from .columns import Column
+from .target_rules import TargetRules
 
 
 def schema_of(
@@ -54,27 +54,23 @@ def table_of(
     columns: Sequence[Column],
     schema: Any,
     rows: Sequence[tuple[Any, ...]],
-    *,
-    is_legacy: bool = False,
+    rules: TargetRules,
 ) -> Any:
     """An Arrow table. `schema` has a field for each column, in their order.
-
-    Args:
-        is_legacy: the release 02b56778 has written to the target; see `Column.legacy`.
 
     Raises:
         BadRowError: a value does not fit its field.
     """
     values = zip(*rows, strict=True) if rows else [()] * len(columns)
-    arrays = [_array(*each, is_legacy) for each in zip(columns, schema, values, strict=True)]
+    arrays = [_array(*each, rules) for each in zip(columns, schema, values, strict=True)]
     return pa.Table.from_arrays(arrays, schema=schema)
 
 
-def _array(column: Column, field: Any, values: Sequence[Any], is_legacy: bool) -> Any:
-    if field.type == pa.string() and (is_legacy or column.kind != "text"):
-        column = column.legacy()
+def _array(column: Column, field: Any, values: Sequence[Any], rules: TargetRules) -> Any:
+    if field.type == pa.string() and (rules.prefers_plain_columns or column.kind != "text"):
+        column = column.plain()
     described = DataType("text") if column.is_json_text else column.type
-    codec = array_codec(described, field.type, to_utc=local_in_utc if is_legacy else in_utc)
+    codec = array_codec(described, field.type, to_utc=rules.to_utc)
     try:
         array = codec.array(values)
     except MISFITS as error:

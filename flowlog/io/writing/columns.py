@@ -38,7 +38,7 @@ class Column:
 
     is_key: it is part of what identifies a table's row.
     is_json_text: `Layout.tuple_of` has written its values as JSON already.
-    was_json: an earlier release did not know its type, and wrote its values as JSON.
+    is_json_if_plain: its `plain` form is JSON text.
     """
 
     name: str
@@ -46,16 +46,16 @@ class Column:
     is_nullable: bool
     is_key: bool = False
     is_json_text: bool = False
-    was_json: bool = False
+    is_json_if_plain: bool = False
 
     @property
     def kind(self) -> Kind:
         return self.type.column_kind
 
-    def legacy(self) -> Column:
-        """The column as an earlier release made it. A target that has such a column stays writable."""
+    def plain(self) -> Column:
+        """The column with a simple type: JSON text, or its kind without details. A target may have either form."""
         annotation = self.type.annotation if self.kind == "json" else None
-        kind = "json" if self.was_json else self.kind
+        kind = "json" if self.is_json_if_plain else self.kind
         return replace(self, type=DataType(kind, annotation=annotation))
 
     def json_writer(self) -> Callable[[Any], str]:
@@ -181,7 +181,7 @@ def _key_cells(key_type: DataType, code: str, names: KeyNames) -> list[_Cell]:
 def _field_cells(record: DataType, code: str) -> list[_Cell]:
     """A cell for each field of a class.
 
-    A class behind a `NewType` or `Annotated` is one column, as in existing targets.
+    A class behind a `NewType` or `Annotated` is one column, and stored targets depend on that.
     """
     annotation = typing.get_origin(record.annotation) or record.annotation
     if annotation is not record.cls and not is_message(annotation):
@@ -196,12 +196,14 @@ def _field_cells(record: DataType, code: str) -> list[_Cell]:
 def _cell(field: DataField, code: str) -> _Cell:
     if field.may_be_unset:
         code = f"(None if {code} is UNSET else {code})"
-    column = Column(field.name, field.type, field.is_nullable, was_json=_was_json(field))
+    column = Column(
+        field.name, field.type, field.is_nullable, is_json_if_plain=_is_json_if_plain(field)
+    )
     has_enum = any(isinstance(part.cls, enum.EnumType) for part in field.type.walk())
     return _Cell(column, code, enum_value if has_enum and column.kind != "json" else None)
 
 
-def _was_json(field: DataField) -> bool:
+def _is_json_if_plain(field: DataField) -> bool:
     hint = field.hint
     described = field.type
     is_hidden = is_generic(hint) or typing.get_origin(hint) is Final or described.cls is bytearray
