@@ -216,7 +216,7 @@ def _answer(target: Target, response: Any) -> Answer:
         raise FlowlogError(
             f"{broker} does not serve backups",
             code="BACKUP_FAILED",
-            hint="every broker must be flowlog's, of a release that has `flowlog backup`",
+            hint="every broker must be flowlog's",
         )
     return msgspec.msgpack.decode(response.backup_answer, type=Answer)
 

@@ -39,11 +39,8 @@ def _record(brokers: CutTaker, completed: CompletedBackup) -> None:
     deadline_s = time.monotonic() + WAIT_S
     attempt = 0
     while True:
-        outcomes = {answer.has_recorded for answer in brokers.announce(completed)}
-        if True in outcomes:
+        if any(answer.has_recorded for answer in brokers.announce(completed)):
             return
-        if None in outcomes:
-            raise FlowlogError("a broker runs an earlier release")
         if time.monotonic() >= deadline_s:
             raise FlowlogError("no active controller has recorded it")
         attempt += 1

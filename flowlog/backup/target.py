@@ -194,7 +194,7 @@ class Target:
     def check_continued(self, earlier: Manifest, metadata: bytes, later: str) -> None:
         """Raise FlowlogError if a cluster with this metadata has never had the backup's topics.
 
-        A wiped cluster has its old id if the settings name that id, or if an earlier release began it.
+        A wiped cluster has its old id if the settings name that id, or if it is derived from its voters.
         """
         image = image_of(metadata)
         topic_ids = {copy.topic_id for copy in earlier.partitions}

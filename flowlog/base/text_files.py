@@ -60,11 +60,6 @@ def user_path(text: str | os.PathLike[str]) -> Path:
     return Path(os.path.expanduser(text))  # Path.expanduser fails on `~name.txt`
 
 
-def data_path(text: str | os.PathLike[str]) -> Path:
-    """A folder for data. One that an earlier release made in a folder named `~` stays in use."""
-    return Path(text) if Path(text).is_dir() else user_path(text)
-
-
 def read_bytes(path: str | os.PathLike[str], *, max_bytes: int = FILE_MAX_BYTES) -> bytes:
     """A whole file, unchanged.
 

@@ -25,9 +25,9 @@ from typing import Final, Literal
 
 import msgspec
 
+from flowlog.base.data_paths import data_path
 from flowlog.base.file_locks import try_lock, unlock
 from flowlog.base.logs import app_argument, set_app_argument
-from flowlog.base.text_files import data_path
 from flowlog.client.settings import ClientSettings, named_by_option
 from flowlog.errors import ConfigError, FlowlogError
 

@@ -86,7 +86,7 @@ class StoredTables:
 
     `stack` stops their servers and closes their stores.
 
-    unrecorded: the apps with tables that an earlier release has left without a description.
+    unrecorded: the apps with tables whose description is missing. Their next run writes it.
     """
 
     def __init__(self, opened: OpenFolder, stack: ExitStack) -> None:

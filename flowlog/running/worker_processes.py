@@ -17,9 +17,9 @@ from typing import IO, Final, Self
 
 import msgspec
 
+from flowlog.base.data_paths import data_path
 from flowlog.base.logs import configure_logging, relay, say, text_lines
 from flowlog.base.processes import ChildProcess, python_command
-from flowlog.base.text_files import data_path
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.config.sections import HttpSettings, WorkerSettings

@@ -77,5 +77,5 @@ class Answer(msgspec.Struct, frozen=True):
     logs: list[LogState] = []
     metadata: bytes = b""
     """A snapshot in Kafka's format; empty while a change of the metadata is half applied."""
-    has_recorded: bool | None = None
-    """Whether this broker has recorded `Question.completed`. None from an earlier release."""
+    has_recorded: bool = False
+    """Whether this broker has recorded `Question.completed`."""

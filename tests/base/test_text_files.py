@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.base.text_files import BINARY, data_path, read_lines, read_text, user_path
+from flowlog.base.data_paths import data_path
+from flowlog.base.text_files import BINARY, read_lines, read_text, user_path
 from flowlog.errors import ConfigError, FlowlogError
 
 ENCODINGS = ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"]

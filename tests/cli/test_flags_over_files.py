@@ -53,7 +53,6 @@ COMMON = {
 }
 REPLACING = {
     "consume --group g": "group.id",
-    "consume --committed": "isolation.level",
     "consume --uncommitted": "isolation.level",
     "bench consume --group g": "group.id",
     "bench consume --from-latest": "auto.offset.reset",

@@ -65,7 +65,7 @@ def test_saved_files_give_the_records_that_they_show(ask, topic, tmp_path, monke
         (tmp_path / "saved").write_bytes(data)
         ask("produce", topic, "~/saved", *flags)
         expected += records
-    assert ask("consume", topic, "-e", "--committed", "-f", "%k=%v").splitlines() == expected
+    assert ask("consume", topic, "-e", "-f", "%k=%v").splitlines() == expected
 
 
 @dataclass

@@ -12,7 +12,8 @@ from typing import Final
 
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.metadata_log import TOPIC_ID, read_cluster_id
-from flowlog.broker.raft.founding import draw_id, id_of_voters
+from flowlog.broker.raft.derived_id import id_of_voters
+from flowlog.broker.raft.founding import draw_id
 from flowlog.broker.storage.directory_files import VOTERS, read_identity
 from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.broker.storage.files.names import QUORUM_STATE, directory_name
@@ -37,7 +38,7 @@ def ids_to_open_with(config: BrokerConfig, files: FileSystem) -> tuple[str | Non
         with suppress(OSError):
             if stored := read_cluster_id(files, folder):
                 return None, stored
-            if files.exists(f"{folder}/{QUORUM_STATE}"):  # An earlier release stored no id there.
+            if files.exists(f"{folder}/{QUORUM_STATE}"):  # It has voted; see `derived_id`.
                 return None, id_of_voters(voters)
     return None, draw_id(voters)
 

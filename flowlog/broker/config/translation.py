@@ -17,6 +17,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from flowlog.base.data_paths import has_broker_data_as_written
 from flowlog.base.text_files import user_path
 from flowlog.errors import ConfigError
 
@@ -134,7 +135,7 @@ def _expand_home(result: Translation) -> None:
     for number, folder in enumerate(folders):
         if not folder.startswith("~"):
             continue
-        if os.path.exists(f"{folder}/meta.properties"):  # A release took the ~ as a name.
+        if has_broker_data_as_written(folder):
             folders[number] = found = os.path.abspath(folder)
             result.notes.append(
                 f"log.dirs: {found} has a broker's data, and is used in place of"

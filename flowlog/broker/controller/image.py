@@ -1,8 +1,8 @@
 """`MetadataImage`: the in-memory state built from the metadata log, with constant-time lookups.
 
 Only `apply` changes it, record by record, live and at start alike, by the rules of Kafka's brokers.
-A topic's records may come twice, or after it is gone: older brokers left records in the log whose
-flush had failed. Readers run on the same event loop, so they always see whole batches.
+A topic's records may come twice, or after it is gone: the log may keep records whose
+flush has failed. Readers run on the same event loop, so they always see whole batches.
 Source: `MetadataDelta`, `PartitionRegistration.merge` and `MetadataBatchLoader` in apache/kafka.
 """
 

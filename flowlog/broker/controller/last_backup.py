@@ -1,7 +1,7 @@
 """The time of the last completed backup, which the metadata keeps for the brokers' metrics.
 
-It is stored as a setting for all brokers. Earlier releases skip a setting that they do not know,
-whereas they could not read a new type of record.
+It is stored as a setting for all brokers. Apache Kafka skips a setting that it does not know,
+whereas it could not read a new type of record.
 """
 
 from __future__ import annotations

@@ -3,9 +3,9 @@
 The *store* is that storage: an S3 prefix or a shared folder.
 
 A broker with a store registers a feature that is never finalized, and the id of the cluster's store
-is a setting for all brokers. Apache Kafka and earlier releases keep both without acting on them.
-Earlier releases would refuse a finalized feature that they do not know. The id is compared, and not
-the URL, because one path can be a different folder on each machine.
+is a setting for all brokers. Apache Kafka keeps both without acting on them, whereas a finalized
+feature would keep out every broker without a store. The id is compared, and not the URL, because
+one path can be a different folder on each machine.
 See docs/decisions/0170-tiered-storage.md.
 """
 
@@ -72,8 +72,8 @@ def check_all_have_stores(image: MetadataImage) -> None:
     ]:
         raise ConfigError(
             f"{TOPIC_ENABLE}=true needs a store on every broker, and broker {min(lacking)} has none",
-            hint="start it with --remote-storage, or drain and unregister it. Apache Kafka and"
-            " flowlog 0.1.0 cannot use this store",
+            hint="start it with --remote-storage, or drain and unregister it. Apache Kafka"
+            " cannot use this store",
         )
 
 
@@ -82,6 +82,6 @@ def check_needs_no_store(image: MetadataImage, node_id: int) -> None:
     if topics := tiered_topics(image):
         raise ConfigError(
             f"topic {topics[0]} is tiered, but broker {node_id} has no remote storage",
-            hint="start it with the cluster's --remote-storage. Apache Kafka and flowlog 0.1.0"
+            hint="start it with the cluster's --remote-storage. Apache Kafka"
             " cannot join while a topic is tiered",
         )

@@ -17,7 +17,7 @@ import logging
 from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
-from uuid import NAMESPACE_URL, UUID, uuid4, uuid5
+from uuid import UUID, uuid4
 
 import anyio
 from kio.schema.errors import ErrorCode
@@ -26,6 +26,7 @@ from flowlog.base.logs import RARELY
 from flowlog.broker.peers import Peer, PeerError, Peers
 from flowlog.broker.storage.files.text_formats import decode_topic_id, encode_topic_id
 
+from .derived_id import id_of_voters
 from .machine import EMPTY, NO_EPOCH, Key, Vote
 from .requests import request_for
 
@@ -46,12 +47,6 @@ class _VoterReport(NamedTuple):
 
     cluster_id: str
     is_final: bool
-
-
-def id_of_voters(voters: str) -> str:
-    """The id that releases up to 02b56778 give to every cluster with this voter list."""
-    text = ",".join(sorted(voter.strip() for voter in voters.split(",")))
-    return encode_topic_id(uuid5(NAMESPACE_URL, f"flowlog://{text}"))
 
 
 def draw_id(voters: str) -> str:
@@ -100,7 +95,7 @@ async def _find_id(quorum: Quorum, peers: Peers, listed_id: str) -> str:
 async def _ask(peer: Peer, me: Key, node_id: int, listed_id: str) -> _VoterReport:
     """Send a pre-vote, which changes nothing. The id is empty if it stays unknown. Raises PeerError.
 
-    Earlier releases and Apache Kafka do not report their id. They only accept or refuse `listed_id`.
+    Apache Kafka does not report its id. It only accepts or refuses `listed_id`.
     """
     vote = Vote(me, NO_EPOCH, EMPTY, is_pre_vote=True)
     api_key, version, request = request_for(listed_id, node_id, vote, ())

@@ -698,8 +698,6 @@ class LogDirectory:
                 df.write_clean_marker(self.files, self.path, how)
                 if any(log.is_tiered for log in self._logs.values()):
                     self._set_version(df.TIERED_META_VERSION)
-                elif not (self.damaged or self.strays):
-                    self._set_version(df.META_VERSION)
         finally:
             for log in self._logs.values():
                 log.drop_files()

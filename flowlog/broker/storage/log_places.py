@@ -122,7 +122,7 @@ class LogPlaces:
             write_file(self._files, f"{self._path}{df.NEW_SUFFIX}", b"")
         here = {directory.directory_id: directory.path for directory in directories}
         if not (self._starts_anew or self._files.exists(self._path)):
-            # Somebody copied a part of the files; or an earlier flowlog wrote them.
+            # The list is missing, as when somebody has copied a part of the files.
             self._places = {
                 key: df.LogPlace(directory.directory_id, offset)
                 for directory in directories

@@ -191,7 +191,7 @@ class PartitionLog:
         self.before_removal: Callable[[PartitionLog], None] = _nothing
         """Set by the log directory: called before the log's files are removed or truncated."""
         self.before_tiering: Callable[[PartitionLog], None] = _nothing
-        """Set by the log directory: makes the log start durable, and keeps older releases out."""
+        """Set by the log directory: makes the log start durable, and raises the directory's version."""
         self.is_closed = False
         """Closed or deleted: further use raises instead of touching the files."""
         self.last_used_ms = now_ms

@@ -8,8 +8,8 @@ whole segment is scanned.
     checksum u32 of all that follows, then a msgpack map of `RecoveryPoint`
 
 It gets its name only after the log is flushed and checkpointed up to it, and is removed before the
-batches that it describes change. Releases up to 0.2.0 change them without knowing the file, so it also
-has the header of its last batch.
+batches that it describes change. It also has the header of its last batch, which shows whether
+something else has replaced them.
 
 A segment is *sealed* once a newer one takes the appends.
 """

@@ -16,8 +16,8 @@ from typing import Any
 import click
 
 from flowlog.base.clock import SystemClock
+from flowlog.base.data_paths import data_path
 from flowlog.base.logs import with_app_argument
-from flowlog.base.text_files import data_path
 from flowlog.base.text_values import listed
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import Group

@@ -19,8 +19,8 @@ from typing import Any
 import click
 
 from flowlog.base.background import in_background
+from flowlog.base.data_paths import data_path
 from flowlog.base.own_process import stop_event
-from flowlog.base.text_files import data_path
 from flowlog.base.text_values import format_time, listed, plural
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import Command, confirm

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from flowlog.base.clock import SystemClock
-from flowlog.base.text_files import data_path
+from flowlog.base.data_paths import data_path
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import LocalCommand, confirm
 from flowlog.cli.common.options import Options

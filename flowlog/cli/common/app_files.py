@@ -107,7 +107,7 @@ class _Imports:
     def has_fallback(self, package: str) -> bool:
         """Whether it has other imports for when it is not in its package.
 
-        Those are the ones that releases up to 0.5.0 ran, so stored data may have their names.
+        Such a file is imported alone, and stored data may have the names from those imports.
         """
         if self.needs_package:
             return False

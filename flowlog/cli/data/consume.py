@@ -79,13 +79,6 @@ _REPEATS: Final = "the group's next reader may print some records again"
     help="Include records of open and aborted transactions.",
 )
 @click.option(
-    "--committed",
-    is_flag=True,
-    hidden=True,
-    callback=options.replacing("isolation.level"),
-    help="The default.",
-)
-@click.option(
     "-f",
     "--format",
     "form",
@@ -105,7 +98,6 @@ def command(
     key: str | None,
     grep: str | None,
     uncommitted: bool,
-    committed: bool,
     form: str | None,
     registry: str | None,
     key_format: Encoding | None,
@@ -137,8 +129,6 @@ def command(
         raise click.UsageError(
             "-g reads from the group's offsets and cannot be used with --from, --to or -p",
         )
-    if committed and uncommitted:
-        raise click.UsageError("--committed and --uncommitted are mutually exclusive")
     if group == "":
         raise click.UsageError("-g needs the name of a group")
     cluster = chosen.cluster()

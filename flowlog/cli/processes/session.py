@@ -13,9 +13,9 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import IO, Final, Self
 
+from flowlog.base.data_paths import data_path
 from flowlog.base.logs import text_lines
 from flowlog.base.ports import free_port, free_ports
-from flowlog.base.text_files import data_path
 from flowlog.cli.common.http_options import http_arguments
 from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.errors import FlowlogError

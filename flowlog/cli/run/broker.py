@@ -13,6 +13,7 @@ from typing import Final
 
 import click
 
+from flowlog.base.data_paths import has_broker_data_as_written
 from flowlog.base.logs import say
 from flowlog.base.ports import is_loopback
 from flowlog.base.text_files import EncodingError, read_text
@@ -127,9 +128,9 @@ def toml_settings(file: ConfigFile) -> dict[str, str]:
 
 
 def _stays_in_current_folder(file: ConfigFile, folders: Iterable[str]) -> bool:
-    """Whether an earlier release put data under the current folder, where it stays in use."""
+    """Whether the broker has data under the current folder, where it stays in use; see `data_paths`."""
     for folder in folders:
-        if Path(folder, "meta.properties").exists():
+        if has_broker_data_as_written(folder):
             if Path(folder).resolve() == Path(file.located(folder)).resolve():
                 continue
             log.warning(

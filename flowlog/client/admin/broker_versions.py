@@ -1,7 +1,7 @@
 """Asks brokers which version of flowlog they run.
 
 The Kafka protocol has no such question, so it is a tagged field of DescribeCluster, which needs a
-login but no ACL. Other brokers and flowlog 0.1.0 ignore the field.
+login but no ACL. Other brokers ignore the field.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ class Links(NamedTuple):
 
 
 def report_in(response: Any) -> BrokerLinks | None:
-    """The report in a DescribeCluster response. Apache Kafka and earlier releases give none."""
+    """The report in a DescribeCluster response. Apache Kafka gives none."""
     return msgspec.json.decode(response.links, type=BrokerLinks) if response.links else None
 
 

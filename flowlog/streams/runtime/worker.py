@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from flowlog.base import open_files
+from flowlog.base.data_paths import data_path
 from flowlog.base.own_process import rare_garbage_collection, undone_in_children
-from flowlog.base.text_files import data_path
 from flowlog.client.choice import Choice, choose_transport
 from flowlog.client.errors import (
     AUTH_FAILED,

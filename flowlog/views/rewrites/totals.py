@@ -1,9 +1,9 @@
-"""An SQL view rewrite that is kept for compatibility with stored plans.
+"""An SQL view rewrite that makes every source row reach an aggregate without GROUP BY.
 
-It makes every source row reach an aggregate without GROUP BY, even a row that does not count.
+That holds even for a row that does not count. The sources of a view that it reads count as its own.
 
-The sources of a view that it reads count as its own. The fold has its row without that, by its
-`first_key`. But the stored plans of views have this form, and their stores depend on it.
+**Recorded fact:** the stored plans of views have this form, and their stores depend on it. That is its only
+reason, because the fold has its row anyway, by its `first_key`.
 """
 
 from __future__ import annotations

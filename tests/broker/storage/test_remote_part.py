@@ -122,11 +122,11 @@ def test_no_single_lost_file_moves_the_start(name: str) -> None:
     check_history(reopened(disk.files))
 
 
-def test_the_folder_has_a_newer_version_only_while_a_log_is_tiered() -> None:
+def test_the_folder_has_version_2_once_a_log_has_been_tiered() -> None:
     disk = Disk(uploaded_count=2)
     assert b"version=2\n" in read_file(disk.files, "/data/meta.properties")
     disk.log.drop_remote_part()
     disk.logs.close()
-    assert b"version=1\n" in read_file(disk.files, "/data/meta.properties")
+    assert b"version=2\n" in read_file(disk.files, "/data/meta.properties")
     log = reopened(disk.files)
     assert (log.log_start_offset, log.is_tiered) == (4, False)

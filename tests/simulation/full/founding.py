@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 from flowlog.broker.controller.metadata_log import TOPIC_ID
 from flowlog.broker.raft import founding
+from flowlog.broker.raft.derived_id import id_of_voters
 from flowlog.broker.storage.directory_files import VOTERS
 from flowlog.broker.storage.files.names import CLUSTER_ID, directory_name
 from tests.fakes.simulated_cluster import DATA, PORT, simulated_cluster
@@ -45,8 +46,8 @@ def founders_crash(seed):
         assert final <= {start_all(Site(world, brokers))}, f"seed {seed}: the id has changed"
 
 
-def an_id_lasts_until_all_disks_are_lost(*, is_of_earlier_release):
-    draw_id = founding.id_of_voters if is_of_earlier_release else founding.draw_id
+def an_id_lasts_until_all_disks_are_lost(*, has_derived_id):
+    draw_id = id_of_voters if has_derived_id else founding.draw_id
     with site_of() as site:
         with patch("flowlog.broker.cluster.folder_ids.draw_id", draw_id):
             first = start_all(site)
@@ -55,7 +56,7 @@ def an_id_lasts_until_all_disks_are_lost(*, is_of_earlier_release):
         for broker in site.brokers:
             broker.kill()
             broker.files.remove(f"{DATA}/meta.properties")
-            if is_of_earlier_release:
+            if has_derived_id:
                 broker.files.remove(f"{DATA}/{directory_name(TOPIC_ID, 0)}/{CLUSTER_ID}")
         site.brokers[0].lose_disk()
         site.brokers[0].start()
@@ -86,8 +87,8 @@ def nodes_with_another_list_of_voters_stay_out_until_they_join():
 
 if __name__ == "__main__":
     logging.disable()
-    an_id_lasts_until_all_disks_are_lost(is_of_earlier_release=False)
-    an_id_lasts_until_all_disks_are_lost(is_of_earlier_release=True)
+    an_id_lasts_until_all_disks_are_lost(has_derived_id=False)
+    an_id_lasts_until_all_disks_are_lost(has_derived_id=True)
     nodes_with_another_list_of_voters_stay_out_until_they_join()
     for seed in range(int(sys.argv[1]) if sys.argv[1:] else 6):
         founders_crash(seed)

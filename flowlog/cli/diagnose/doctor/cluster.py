@@ -122,7 +122,7 @@ def check_broker_versions(cluster: Cluster) -> Iterator[Finding]:
         if version is None:
             yield Finding("broker-version", "skipped", f"cannot ask broker {node} for its version")
         elif version == NOT_REPORTED:
-            message = f"broker {node} reports no version, like Apache Kafka and flowlog 0.1.0"
+            message = f"broker {node} reports no version, like Apache Kafka"
             yield Finding("broker-version", "ok", message)
         else:
             yield Finding("broker-version", "ok", f"broker {node} runs {version}")

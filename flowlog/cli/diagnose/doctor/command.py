@@ -9,8 +9,8 @@ from typing import Final
 
 import click
 
+from flowlog.base.data_paths import data_path
 from flowlog.base.logs import escaped, shortened, with_app_argument
-from flowlog.base.text_files import data_path
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import Command
 from flowlog.cli.common.exits import MESSAGE_MAX, ExitCode

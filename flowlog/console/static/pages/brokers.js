@@ -45,7 +45,7 @@ const BROKER_COLUMNS = [
   },
   {
     title: "Version",
-    hint: "Apache Kafka and flowlog 0.1.0 do not report their version",
+    hint: "Apache Kafka does not report its version",
     optional: true,
     cell: (broker) => html`<span class="nowrap">${broker.version ?? format.UNKNOWN}</span>`,
   },
