@@ -53,3 +53,36 @@ def test_one_statement_assigns_one_thing() -> None:
 )
 def test_joint_assignments_are_told_from_swaps_and_unpacking(source: str, lines: list[int]) -> None:
     assert list(joint_assignments(source)) == lines
+
+
+_EARLIER_RELEASE = re.compile(
+    r"\b0\.[1-6]\.0\b|f987fd9|b95a1ce7|02b56778|2c315a43|c0eaebdb|591d001a|ebe4f5be|208a340d"
+    r"|\b(?:early|earlier|older|old|first|previous|some)\s+(?:releases?|flowlog)\b(?! of Sarama)"
+    r"|\breleases\s+(?:up to|before)\b|\bformat 1\b|is_legacy|warn_deprecated",
+    re.IGNORECASE,
+)
+MAY_NAME_RELEASES = {
+    # The recorded facts
+    "base/data_paths.py",
+    "broker/raft/derived_id.py",
+    "io/writing/target_rules.py",
+    "streams/control/startup/key_spelling.py",
+    "streams/control/startup/view_rounding.py",
+    "streams/runtime/results/event_causes.py",
+    "streams/serdes/first_keys.py",
+    "streams/topology/placement.py",
+    # The errors of a migration
+    "error_catalogue/codes.toml",
+    "streams/migration_errors.py",
+}
+
+
+def test_only_migrations_and_recorded_facts_speak_of_earlier_releases() -> None:
+    files = (path for kind in ("py", "c", "h", "js", "toml") for path in PRODUCT.rglob(f"*.{kind}"))
+    found = {
+        str(path.relative_to(PRODUCT))
+        for path in files
+        if {"migrations", "vendor"}.isdisjoint(path.relative_to(PRODUCT).parts[:-1])
+        and _EARLIER_RELEASE.search(path.read_text(encoding="utf-8"))
+    }
+    assert found == MAY_NAME_RELEASES

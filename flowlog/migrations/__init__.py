@@ -5,6 +5,7 @@ again. It finds out from the data whether it is due, so it also runs after a res
 
     steps       convert                             run by
     app_NN      an app's topics and commits         `apps`, in the first worker to start
+    broker_NN   a broker's metadata                 `broker/controller/migrating.py`, at each start
     commit_NN   the metadata of one task's commit   `commits`, whenever an earlier one is read
     sink_NN     the metadata of one sink's commit   `commits`, likewise
     store_NN    a worker's local store              `stores`, when it is opened

@@ -8,15 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from flowlog.client.errors import ClientError
 from flowlog.streams.errors import StateError
 
 from .topology.graph.names import name_and_version, reset_topic
 from .topology.identity.definition import MIGRATED_AWAY
 from .topology.identity.enum_members import ENUM_CHANGE, KEEP_VALUES
 
-OLD_WORKERS_RUN: Final = "OLD_WORKERS_RUN"
-"""The code of the errors at which a worker waits, however long it takes."""
 UNDO: Final = "undo the change"
 RESET: Final = "stop the workers and reset the app, which writes all results again"
 """The remedy of a reset. It loses the most, so it ends a hint."""
@@ -42,27 +39,6 @@ def migrate_hint(table: str, change: str, *, can_migrate: bool) -> str:
     if can_migrate and not change.startswith(("keys", "windows", "values changed from agg")):
         return f"convert the stored rows with @{table.replace('-', '_')}.migrate, or {UNDO}"
     return UNDO
-
-
-def unmigrated_workers(app: str, group: str) -> ClientError:
-    """The error for a worker that cannot migrate the app, because a group has members."""
-    return ClientError(
-        f"{app} still has workers of an earlier release of flowlog",
-        code=OLD_WORKERS_RUN,
-        hint="stop them all; this worker then migrates the app and goes on",
-        try_command=f"flowlog groups members {group}",
-        retriable=True,
-    )
-
-
-def not_migrated(app: str) -> StateError:
-    """The error for a command that needs today's format."""
-    return StateError(
-        f"the stored data of {app} is not migrated to this release of flowlog yet",
-        code="NOT_MIGRATED",
-        hint="stop its workers, and start them with this release and with unchanged code; then run this"
-        " command again",
-    )
 
 
 def unfinished_reset(app: str, moving_to: int = 0) -> StateError:

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.topology.passes import time_checks
 
 
 @pytest.mark.parametrize("is_rekeyed", [False, True])
@@ -190,3 +191,21 @@ def test_the_last_microsecond_of_a_window_belongs_to_it() -> None:
     with app.test() as t:
         t.send(times, datetime(1970, 1, 1, 23, 59, 59, 999_999, UTC), key="k")
         assert [window.start for window in t.windows(days, "k")] == [0]
+
+
+def test_an_app_that_shared_idle_close_with_a_tumbling_window_goes_on_without_it(monkeypatch):
+    def counting(idle_close):
+        app = fl.App("shop")
+        clicks = app.topic("clicks", value=int)
+        minutes = clicks.count(name="minutes", window=fl.tumbling("1m"), idle_close=idle_close)
+        return app, minutes, clicks.count(name="hours", window=fl.tumbling("1h"))
+
+    with pytest.raises(TopologyError, match=r"(?s)time ahead for hours.*remove its idle_close"):
+        counting("30s")[0].topology()
+    monkeypatch.setattr(time_checks, "_check_stores", lambda _: None)
+    with counting("30s")[0].test() as t:
+        t.send("clicks", 1, key="k", timestamp=5)
+        app, *tables = counting(None)
+        t.deploy(app)
+        t.send("clicks", 1, key="k", timestamp=6)
+        assert [[one.value for one in x.local.windows("k")] for x in tables] == [[2], [2]]

@@ -43,9 +43,9 @@ from flowlog.streams.control.checks.doubled_rows import (
 from flowlog.streams.control.creating import SLOW_TOPIC_HINT
 from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.errors import StateError
+from flowlog.streams.migration_errors import OLD_WORKERS_RUN
 from flowlog.streams.queries.owners import Owners
 from flowlog.streams.queries.remote import RoutedTables
-from flowlog.streams.refusals import OLD_WORKERS_RUN
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.jobs.job import Backlog

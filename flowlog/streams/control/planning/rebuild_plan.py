@@ -20,7 +20,8 @@ from flowlog.streams.control.checks.state_changes import event_problems, misread
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.control.resources.letters import refuse_unsent_commands
 from flowlog.streams.errors import StateError
-from flowlog.streams.refusals import RESET, not_migrated, unfinished_reset
+from flowlog.streams.migration_errors import not_migrated
+from flowlog.streams.refusals import RESET, unfinished_reset
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange, Versions, role_of
 from flowlog.streams.topology.analysis.upstream import looked_up_by

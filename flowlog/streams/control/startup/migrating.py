@@ -23,8 +23,8 @@ from flowlog.streams.control.logs.app_logs import DefinitionLog
 from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.formats import FORMAT, MEMBER_SUFFIX
+from flowlog.streams.migration_errors import unmigrated_workers
 from flowlog.streams.ports import INTERRUPTED, Admin, TopicPart
-from flowlog.streams.refusals import unmigrated_workers
 from flowlog.streams.stored.positions import TaskPosition, decode_position, encode_position
 from flowlog.streams.topology.graph.names import definition_topic
 from flowlog.streams.topology.topology import Topology

@@ -24,8 +24,8 @@ from flowlog.streams.control.creating import create, is_hidden, wait_for_ids
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.logs.stored_views import with_stored_plans
 from flowlog.streams.formats import FORMAT
+from flowlog.streams.migration_errors import OLD_WORKERS_RUN
 from flowlog.streams.ports import Admin, TopicPart
-from flowlog.streams.refusals import OLD_WORKERS_RUN
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.analysis.event_readers import event_readers, moved_readers
 from flowlog.streams.topology.compile import without_outboxes

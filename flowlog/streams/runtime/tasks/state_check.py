@@ -19,6 +19,7 @@ from flowlog.migrations.stores import migrate_store
 from flowlog.streams.errors import StateError
 from flowlog.streams.formats import FORMAT
 from flowlog.streams.losses import note_loss
+from flowlog.streams.migration_errors import unmigrated_workers
 from flowlog.streams.ports import Committed
 from flowlog.streams.refusals import (
     RESET,
@@ -32,7 +33,6 @@ from flowlog.streams.refusals import (
     unfinished_results,
     unfinished_scan,
     unknown_migration,
-    unmigrated_workers,
 )
 from flowlog.streams.runtime.steps.task_context import TaskContext
 from flowlog.streams.state.entry import without_timestamp

@@ -44,7 +44,8 @@ def _check_stores(stores: Sequence[StoreNode]) -> None:
                 raise TopologyError(
                     f"idle_close of {node.name} would move time ahead for {other.name} too",
                     code="IDLE_CLOSE_SHARED",
-                    hint=f'give {node.name} its own time: read its input through .repartition(name="...")',
+                    hint=f'give {node.name} its own time: read its input through .repartition(name="...").'
+                    " If it has stored state already, remove its idle_close instead",
                 )
 
 

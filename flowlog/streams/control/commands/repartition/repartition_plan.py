@@ -15,9 +15,10 @@ from flowlog.streams.control.logs.reset_lock import Attempt, StateMove
 from flowlog.streams.control.planning.change_plan import problems
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.errors import StateError
+from flowlog.streams.migration_errors import not_migrated
 from flowlog.streams.partitioner import KeyPartitioner, partition_of
 from flowlog.streams.progress.routed_input import RECENT_KEYS
-from flowlog.streams.refusals import RESET, not_migrated, unfinished_reset
+from flowlog.streams.refusals import RESET, unfinished_reset
 from flowlog.streams.stored.versions import Versions, role_of
 from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.passes.input_routers import (
