@@ -16,11 +16,12 @@ from flowlog.streams.activity.connector_status import member_client_id
 from flowlog.streams.control.checks.stale_tables import logged_stale
 from flowlog.streams.control.commands.accept import accept_tables
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
-from flowlog.streams.control.logs.app_logs import DefinitionLog, unnoted_until_ms
+from flowlog.streams.control.logs.app_logs import DefinitionLog, VersionLog, unnoted_until_ms
 from flowlog.streams.control.planning.change_plan import doubts
 from flowlog.streams.control.startup.starting import check_start
 from flowlog.streams.formats import FORMAT
 from flowlog.streams.ports import Committed
+from flowlog.streams.stored.versions import Versions
 from flowlog.streams.transports.memory.cluster import Producer
 from flowlog.streams.transports.memory.log import Transaction
 from flowlog.streams.transports.memory.machine import Killed
@@ -32,7 +33,7 @@ from tests.migrations.earlier_data import (
     log_entries,
     rewrite_log,
 )
-from tests.streams.control.bench import Bench, error
+from tests.streams.control.bench import Bench, error, failing
 from tests.streams.simulation import commands
 
 RELEASES = as_of_0_5_0, as_of_02b56778, as_of_b95a1ce7
@@ -66,7 +67,7 @@ def facts(admin):
     inventory = admin.inventory(shop().topology())
     return (
         inventory.positions,
-        inventory.log_format,
+        min(inventory.log_format, VersionLog(admin, "app").read().format),
         inventory.definition,
         sorted(logged_stale(inventory)),
         unnoted_until_ms(admin, "app"),
@@ -123,6 +124,26 @@ def test_nothing_changes_while_the_group_has_members(release):
     check_start(admin, shop().topology())
     admin.busy_groups.add("app")
     check_start(admin, shop().topology())
+
+
+def test_a_version_that_is_being_built_waits_for_the_earlier_workers_of_the_live_one():
+    admin, building = stored_by(as_of_0_5_0), shop(version=2)
+    admin.run(building, partitions=2)
+    as_of_0_5_0(admin, admin.cluster, "app.v2")
+    VersionLog(admin, "app").append(Versions(1, next=2, step="building"))
+    admin.busy_groups.add("app")
+    with pytest.raises(ClientError, match="workers of an earlier release"):
+        check_start(admin, building.topology())
+    admin.busy_groups.clear()
+    check_start(admin, shop().topology())
+    admin.busy_groups.add("app")
+    assert not check_start(admin, building.topology()).awaits_migration
+
+
+def test_workers_that_may_not_create_topics_migrate_the_app_too():
+    admin = stored_by(as_of_0_5_0)
+    admin.create_topic = failing(NOT_ALLOWED)
+    assert not check_start(admin, shop().topology()).awaits_migration
 
 
 def test_an_app_whose_offsets_have_expired_is_migrated_by_its_log():
@@ -198,7 +219,7 @@ def test_an_app_with_only_connectors_waits_for_their_earlier_workers(is_earlier,
             check_start(admin, app.topology())
         members.clear()
     check_start(admin, app.topology())
-    assert DefinitionLog(admin, "app").read().format == FORMAT
+    assert VersionLog(admin, "app").read().format == FORMAT
 
 
 @pytest.mark.parametrize(("definitions", "at_s"), [("nn", None), ("o", 1), ("onn", 1), ("onon", 3)])

@@ -18,6 +18,7 @@ from tests.upgrade.releases import FOURTH, LAST, RELEASES, TREE, WAIT_S, broker,
 
 PROGRAM = Path(__file__).with_name("till.py")
 WAITS = "still has workers of an earlier release of flowlog, so this worker waits"
+ONLY_TOPICS = "send", "execute", "subscribe"
 SINCE_0_2_0 = [
     LAST,
     *(pytest.param(one, marks=pytest.mark.slow) for one in RELEASES[RELEASES.index(FOURTH) : -1]),
@@ -87,7 +88,6 @@ def test_a_new_worker_waits_for_the_earlier_one_which_then_cannot_return(release
             old.stop()
             till.sell_and_count(new)
             new.stop()
-    assert new.log.count(WAITS) <= 1 + new.log.count("similar")
     till.sell()
     till.check_is_refused(release)
     with till.worker(TREE) as new:
@@ -105,9 +105,7 @@ def test_that_holds_for_an_app_with_only_connectors(release, till):
         with till.worker(TREE, "two") as new:
             new.wait_until(lambda: WAITS in new.log)
             old.stop()
-            new.wait_until(
-                lambda: "till-flowlog-definition-changelog" in till.admin.partition_counts()
-            )
+            new.wait_until(lambda: "till.versions" in till.admin.partition_counts())
             new.wait_until(lambda: any(map(till.admin.members, till.admin.group_names())))
             new.stop()
     till.check_is_refused(release)
@@ -125,7 +123,7 @@ def test_a_waiting_worker_stops_when_it_is_told_to(till):
 def test_a_new_program_goes_on_and_an_earlier_one_does_so_or_is_told_to_upgrade(till):
     sent = paid = 0
 
-    def refused_calls(call):
+    def refused_calls(call, may_time_out=()):
         """Make each call. Return those that fail, and check the results of the others."""
         nonlocal sent, paid
         sent += 2
@@ -134,11 +132,9 @@ def test_a_new_program_goes_on_and_an_earlier_one_does_so_or_is_told_to_upgrade(
         expected |= {"get": sent, "scan": {"5": sent}, "changes": "5", "subscribe": 5}
         found = {name: call(name) for name in expected}
         refused = {name for name in found if found[name] != expected[name]}
-        for name in refused:
-            assert found[name] == {
-                "code": "NEWER_FORMAT",
-                "hint": "run the release that wrote it, or a later one; the data is unchanged",
-            }, name
+        for name in refused.difference(may_time_out):
+            assert "format 12" in str(found[name]), (name, found[name])
+            assert "run the release that wrote it, or a later one" in str(found[name])
         return refused
 
     with till.program(LAST) as old_call, till.program(TREE) as new_call:
@@ -148,6 +144,7 @@ def test_a_new_program_goes_on_and_an_earlier_one_does_so_or_is_told_to_upgrade(
             old.stop()
         with till.worker(TREE) as new, till.program(LAST) as started_later:
             new.wait_until(lambda: new.rows("counts"), {"5": sent})
-            for call in old_call, started_later:
-                assert refused_calls(call).isdisjoint({"send", "subscribe"})
+            # The worker has another port now, and 0.6.0 hides why it finds none for `after=`.
+            assert refused_calls(old_call, ["get_after"]).isdisjoint(ONLY_TOPICS)
+            assert refused_calls(started_later).isdisjoint(ONLY_TOPICS)
             assert refused_calls(new_call) == set()

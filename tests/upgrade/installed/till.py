@@ -48,7 +48,7 @@ def answer(bootstrap):
             try:
                 result = calls[line.strip()]()
             except fl.FlowlogError as error:
-                result = {"code": error.code, "hint": error.hint}
+                result = f"{error.code}: {error} {error.hint}"
             print(json.dumps(result), flush=True)
 
 

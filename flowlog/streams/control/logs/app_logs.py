@@ -79,10 +79,6 @@ class DefinitionLog(ControlLog[Definition]):
         """Those that have been read, oldest first."""
         return tuple(definition for definition in self.entries if definition.id)
 
-    def mark(self) -> None:
-        """Record that the app has today's format."""
-        self.append(Definition(), data_format=FORMAT)
-
 
 def read_definitions(admin: Admin, app: str) -> tuple[Definition, ...]:
     """The definitions that the app has run with, oldest first."""

@@ -117,6 +117,10 @@ class ControlLog[E]:
         values = map(self._codec.encode, entries)
         admin.append(self.part.topic, [(None, value, now_ms, headers, None) for value in values])
 
+    def mark(self) -> None:
+        """Append an empty entry, which says that the app has today's format."""
+        self.append(self._kind(), data_format=FORMAT)
+
     def close(self) -> None:
         """Close the connection of `poll`, which opens it again."""
         reader = self._reader

@@ -14,19 +14,20 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from flowlog.client.errors import GROUP_NOT_EMPTY, NOT_ALLOWED, ClientError
+from flowlog.client.errors import GROUP_NOT_EMPTY, NOT_ALLOWED, ClientError, is_transient
 from flowlog.client.offsets import Partition
+from flowlog.errors import FlowlogError
 from flowlog.migrations.apps import migrate_app
 from flowlog.migrations.stored_app import StoredApp
 from flowlog.streams.control.creating import create, wait_for_ids
-from flowlog.streams.control.logs.app_logs import DefinitionLog
+from flowlog.streams.control.logs.app_logs import DefinitionLog, VersionLog
 from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.formats import FORMAT, MEMBER_SUFFIX
 from flowlog.streams.migration_errors import unmigrated_workers
 from flowlog.streams.ports import INTERRUPTED, Admin, TopicPart
 from flowlog.streams.stored.positions import TaskPosition, decode_position, encode_position
-from flowlog.streams.topology.graph.names import definition_topic
+from flowlog.streams.topology.graph.names import application_id, definition_topic, name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .key_spelling import keep_first_spelling
@@ -47,9 +48,10 @@ def migrate(admin: Admin, topology: Topology, inventory: Inventory) -> bool:
     if inventory.log_format < FORMAT:
         _refuse_other_connectors(admin, topology)
     if not _is_due(topology, inventory.positions, inventory.log_format):
-        if not (topology.source_topics() or inventory.log_format):
-            _mark_if_allowed(admin, app)  # An app without tasks has no commits.
+        if not topology.source_topics():  # An app without tasks has no commits.
+            _mark_version_log(admin, app)
         return False
+    _refuse_other_versions(admin, app)
     has_members = admin.members(app)
     if _is_due_now(admin, topology):  # Asked last, because a member may have migrated the app.
         if has_members:
@@ -85,6 +87,18 @@ def _refuse_other_connectors(admin: Admin, topology: Topology) -> None:
             raise unmigrated_workers(topology.app, group)
 
 
+def _refuse_other_versions(admin: Admin, app: str) -> None:
+    """The workers of both versions in a rebuild follow one version log."""
+    name = name_and_version(app).name
+    versions = VersionLog(admin, name).refresh()
+    others = {application_id(name, number) for number in (versions.live, versions.next) if number}
+    for other in sorted(others - {app}):
+        if admin.members(other) and any(
+            at.format < FORMAT for at in admin.positions(other).values()
+        ):
+            raise unmigrated_workers(app, other)
+
+
 def _run_steps(admin: Admin, topology: Topology) -> None:
     app = topology.app
     positions = admin.positions(app).values()
@@ -103,6 +117,7 @@ def _run_steps(admin: Admin, topology: Topology) -> None:
             record_json_keys=partial(keep_first_spelling, admin, topology),
         )
     )
+    _mark_version_log(admin, app)
     commits = {}
     for commit in admin.commits(app):
         position = decode_position(commit.metadata, commit.offset)
@@ -131,13 +146,18 @@ def _set_commits(
                 raise
 
 
-def _mark_if_allowed(admin: Admin, app: str) -> None:
+def _mark_version_log(admin: Admin, app: str) -> None:
+    """Running workers and connected programs follow this log, so it tells them that they are too old.
+
+    The app can do without, if its workers may not write it.
+    """
     try:
-        DefinitionLog(admin, app).mark()
-    except ClientError as error:
-        if error.retriable:
+        if (versions := VersionLog(admin, name_and_version(app).name).read()).format < FORMAT:
+            versions.mark()
+    except FlowlogError as error:
+        if isinstance(error, ClientError) and is_transient(error):
             raise
-        log.debug("%s: its format is not recorded: %s", app, error)
+        log.debug("%s: the version log does not get its format: %s", app, error)
 
 
 def _wait_for_other_worker(admin: Admin, topology: Topology) -> bool:
