@@ -14,7 +14,7 @@ def convert(text: str, commit: dict[str, Any]) -> dict[str, Any]:
     """Raises ValueError if neither release has written the commit."""
     if first := decode_first_commit(text):
         tables = list(first.changelog_ends)
-        return {"flowlog": 0, "t": first.stream_time_ms, "s": tables, "h": first.owner}
+        return {"t": first.stream_time_ms, "s": tables, "h": first.owner}
     if "n" not in commit:
         raise ValueError("a commit of b95a1ce7 has a commit number")
-    return commit | {"flowlog": 0}
+    return commit

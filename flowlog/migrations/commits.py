@@ -18,7 +18,7 @@ from . import (
 
 
 def migrate_commit(text: str, number: int, *, is_compressed: bool) -> str:
-    """The JSON of a task's commit of this format, in today's form. It keeps its number.
+    """The JSON of a task's commit of this format, in today's form. It keeps that number.
 
     The number is 0 if the commit has none. It then lacks its definition, and may lack tables, until
     `apps.migrate_app` has run.
@@ -33,7 +33,7 @@ def migrate_commit(text: str, number: int, *, is_compressed: bool) -> str:
         commit = commit_02_full_names.convert(commit)
     if number < 12:
         commit = commit_03_ids_by_command.convert(commit)
-    return msgspec.json.encode(commit).decode()
+    return msgspec.json.encode(commit | {"af": number}).decode()
 
 
 def migrate_sink_commit(text: str, offset: int) -> str:

@@ -1,10 +1,11 @@
 """The format numbers of an app's stored data, by which it is migrated or refused.
 
-An app has one format, which its commits and its definition log state. A release that changes what an app stores
-raises `FORMAT`, and adds a step to `flowlog/migrations`. Data with a higher number is refused untouched.
+An app has one format, which its commits, its definition log and its version log state. A release that changes
+what an app stores raises `FORMAT`, and adds a step to `flowlog/migrations`. Data with a higher number is refused
+untouched.
 
-Changelogs, watermarks, local stores and control logs state a number too, since they can be read without the
-commits. That is the app's format as of the last change of their own form.
+Each kind of data states a number of its own too, for those who read only that kind. It is the app's format as of
+the last change that such a reader would misread.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from typing import Final
 from flowlog.streams.errors import StateError
 
 FORMAT: Final = 12
+COMMIT_FORMAT: Final = 11
+"""Of commits, by which connected programs find the workers."""
 STATE_FORMAT: Final = 2
 """Of local stores, changelogs, watermarks and the states of aggregates."""
 LOG_FORMAT: Final = 3

@@ -36,7 +36,7 @@ def without(entry, *names):
 
 def as_of_0_5_0(admin, cluster, app):
     rewrite_log(admin, cluster, app, log_entries(cluster, app))
-    rewrite_commits(cluster, app, lambda commit: commit | {"flowlog": 2})
+    rewrite_commits(cluster, app, lambda commit: without(commit, "af") | {"flowlog": 2})
 
 
 def as_of_02b56778(admin, cluster, app):
@@ -45,7 +45,7 @@ def as_of_02b56778(admin, cluster, app):
     for entry in entries:
         entry["stores"] = {name: without(one, "outputs") for name, one in entry["stores"].items()}
     rewrite_log(admin, cluster, app, entries)
-    rewrite_commits(cluster, app, lambda commit: commit | {"flowlog": 2})
+    rewrite_commits(cluster, app, lambda commit: without(commit, "af") | {"flowlog": 2})
 
 
 def as_of_b95a1ce7(admin, cluster, app):
@@ -54,7 +54,7 @@ def as_of_b95a1ce7(admin, cluster, app):
 
     def inline(commit):
         stores = {name: definition["stores"][name] for name in commit.get("s", ())}
-        return without(commit, "flowlog", "df") | {
+        return without(commit, "flowlog", "af", "df") | {
             "f": [store.get("form", "") for store in stores.values()],
             "c": {name: store.get("wiring", ()) for name, store in stores.items()},
             "k": {name: store["code"] for name, store in stores.items()},

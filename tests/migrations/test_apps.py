@@ -80,7 +80,7 @@ def test_a_migration_leaves_one_format_and_the_facts_of_what_it_cannot_convert(r
     offsets = admin.offsets()
     check_start(admin, shop().topology())
     positions, log_format, definition, stale, unnoted_ms = facts(admin)
-    assert {json.loads(one.metadata)["flowlog"] for one in admin.commits("app")} == {FORMAT}
+    assert {json.loads(one.metadata)["af"] for one in admin.commits("app")} == {FORMAT}
     assert (log_format, admin.offsets(), len(positions)) == (FORMAT, offsets, len(offsets))
     assert definition.stores.keys() == {"counts", "hops", "rolled"}
     is_early = release is not as_of_0_5_0

@@ -23,6 +23,7 @@ ID = UUID(int=7)
     ("read", "data"),
     [
         (decode_position, json.dumps({"flowlog": FORMAT + 1, "t": []})),
+        (decode_position, json.dumps({"flowlog": 11, "af": FORMAT + 1, "t": []})),
         (decode_inputs, msgspec.msgpack.encode([3, {}])),
         (read_watermark, pack_watermark(0, 0, 16) + b"more"),
     ],

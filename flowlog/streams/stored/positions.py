@@ -3,7 +3,7 @@
 It holds stream time, the task's tables, the id of the app's definition, and the committing worker. The
 worker's identity is used to route queries, place standbys, and end its open transaction if it dies. The
 format is JSON, because tools display it. JSON that is too long for Kafka's default limit is compressed, as
-`{"flowlog":12,"zip":"..."}`. The names of its stores and exchanges are abbreviated first, because one task has
+`{"flowlog":11,"af":12,"zip":"..."}`. The names of its stores and exchanges are abbreviated first, because one task has
 the stores of all gathered views.
 
 A *routed topic* carries an input's records to the tasks that have their keys after `flowlog app repartition`, and the
@@ -25,7 +25,7 @@ import msgspec
 from msgspec import structs
 
 from flowlog.migrations.commits import migrate_commit
-from flowlog.streams.formats import FORMAT, check_format
+from flowlog.streams.formats import COMMIT_FORMAT, FORMAT, check_format
 from flowlog.streams.log_positions import LogPosition
 from flowlog.streams.progress.step_time import SavedStepTime
 from flowlog.streams.topology.identity.definition import Definition, StoreDefinition
@@ -255,7 +255,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     ends: by step; only in clusters that end with their test or their run.
     held, late_steps: only under `flowlog dev` and `flowlog run`; see `jobs.backlog`.
     migrations: the `migrations_id` of the code that committed it.
-    format: the one that it is stored in; see `migrate_commit`. A task starts only from `FORMAT`.
+    format: the app's, when it was stored; see `migrate_commit`. A task starts only from `FORMAT`.
     """
 
     stream_time_ms: int = msgspec.field(default=-1, name="t")
@@ -313,7 +313,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     held: HeldTime | None = msgspec.field(default=None, name="hd")
     late_steps: tuple[str, ...] = msgspec.field(default=(), name="hl")
     migrations: str = msgspec.field(default="", name="mg")
-    format: int = msgspec.field(default=FORMAT, name="flowlog")
+    format: int = msgspec.field(default=FORMAT, name="af")
 
     def time_of(self, store: str) -> int:
         """The stream time of a store's step, before the delay of earlier steps."""
@@ -367,9 +367,10 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class _Numbered(msgspec.Struct):
-    """Commit metadata of which only the format number is decoded, the one field that later formats keep."""
+    """Commit metadata of which only the format numbers are decoded, which later formats keep."""
 
-    format: int = msgspec.field(default=0, name="flowlog")
+    commit_format: int = msgspec.field(default=0, name="flowlog")
+    app_format: int = msgspec.field(default=0, name="af")
 
 
 class _Compressed(_Numbered):
@@ -379,16 +380,18 @@ class _Compressed(_Numbered):
 
 
 def encode_position(position: TaskPosition) -> str:
-    """The metadata of a commit. The format comes first, and is written although it is the default."""
+    """The metadata of a commit. The format numbers come first."""
     position = structs.replace(position, format=FORMAT)
     rest = msgspec.json.encode(position).decode()[1:]
-    plain = f'{{"flowlog":{FORMAT}{"" if rest == "}" else ","}{rest}'
+    plain = f'{{"flowlog":{COMMIT_FORMAT},"af":{FORMAT}{"" if rest == "}" else ","}{rest}'
     if len(plain) < PLAIN_BYTES_MAX:  # A client may add a NUL.
         return plain
     # In sorted order, the topics of one view follow each other, and share most of their names.
     in_order = structs.replace(position, sent=dict(sorted(position.sent.items())))
     packed = zlib.compress(msgspec.json.encode(_with_names(in_order, _abbreviated)))
-    return msgspec.json.encode(_Compressed(FORMAT, b85encode(packed).decode())).decode()
+    return msgspec.json.encode(
+        _Compressed(COMMIT_FORMAT, FORMAT, b85encode(packed).decode())
+    ).decode()
 
 
 def _with_names(
@@ -425,7 +428,8 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
     if not metadata or metadata == NOTHING_READ:
         return None
     try:
-        number = msgspec.json.decode(metadata, type=_Numbered).format
+        numbers = msgspec.json.decode(metadata, type=_Numbered)
+        number = max(numbers.commit_format, numbers.app_format)
         check_format(number, "the app's last commit", FORMAT)
         if packed := msgspec.json.decode(metadata, type=_Compressed).zip:
             metadata = zlib.decompress(b85decode(packed)).decode()

@@ -123,7 +123,7 @@ def test_a_waiting_worker_stops_when_it_is_told_to(till):
 def test_a_new_program_goes_on_and_an_earlier_one_does_so_or_is_told_to_upgrade(till):
     sent = paid = 0
 
-    def refused_calls(call, may_time_out=()):
+    def refused_calls(call):
         """Make each call. Return those that fail, and check the results of the others."""
         nonlocal sent, paid
         sent += 2
@@ -132,9 +132,9 @@ def test_a_new_program_goes_on_and_an_earlier_one_does_so_or_is_told_to_upgrade(
         expected |= {"get": sent, "scan": {"5": sent}, "changes": "5", "subscribe": 5}
         found = {name: call(name) for name in expected}
         refused = {name for name in found if found[name] != expected[name]}
-        for name in refused.difference(may_time_out):
-            assert "format 12" in str(found[name]), (name, found[name])
-            assert "run the release that wrote it, or a later one" in str(found[name])
+        for name in refused:
+            assert found[name].startswith("NEWER_FORMAT: "), (name, found[name])
+            assert "run the release that wrote it, or a later one" in found[name]
         return refused
 
     with till.program(LAST) as old_call, till.program(TREE) as new_call:
@@ -144,7 +144,6 @@ def test_a_new_program_goes_on_and_an_earlier_one_does_so_or_is_told_to_upgrade(
             old.stop()
         with till.worker(TREE) as new, till.program(LAST) as started_later:
             new.wait_until(lambda: new.rows("counts"), {"5": sent})
-            # The worker has another port now, and 0.6.0 hides why it finds none for `after=`.
-            assert refused_calls(old_call, ["get_after"]).isdisjoint(ONLY_TOPICS)
+            assert refused_calls(old_call).isdisjoint({*ONLY_TOPICS, "get", "get_after", "scan"})
             assert refused_calls(started_later).isdisjoint(ONLY_TOPICS)
             assert refused_calls(new_call) == set()

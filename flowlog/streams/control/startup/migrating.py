@@ -1,7 +1,7 @@
 """Brings an app's stored data to today's format, before the first worker joins the app's group.
 
-The steps are in `flowlog/migrations`. After them, the commits are written again, and then the definition log
-gets an entry with the new number. Until both have that number, the next worker to start does all of it again.
+The steps are in `flowlog/migrations`. After them, the version log, the commits and the definition log get the
+new number, in this order. Until the last two have it, the next worker to start does all of it again.
 
 No worker joins before that. So any member of the group has another format, and has to stop first. From then
 on, such a worker refuses the app.

@@ -20,7 +20,7 @@ def test_a_position_survives_the_metadata_of_a_commit() -> None:
 
 
 def test_a_fresh_position_is_short() -> None:
-    assert encode_position(TaskPosition()) == '{"flowlog":12}'
+    assert encode_position(TaskPosition()) == '{"flowlog":11,"af":12}'
 
 
 @pytest.mark.parametrize("metadata", [None, ""])
