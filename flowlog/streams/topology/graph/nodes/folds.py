@@ -579,7 +579,8 @@ def check_undo(fold: FoldNode) -> None:
             f"{fold.name} folds the rows of a table, which may be updated or deleted",
             code="UNDO_MISSING",
             hint=f"define how to retract a row: @{fold.name.replace('-', '_')}.undo over"
-            " a function of state and row",
+            " a function of state and row. To fold each change of a row instead, group a step"
+            " that is declared with @app.stream(table)",
         )
 
 
