@@ -340,7 +340,9 @@ class TableRoutes:
         try:
             forwarded = decode_forwarded(body)
         except msgspec.DecodeError as error:
-            return Response(f"another version of flowlog? {error}", 400)
+            return Response(
+                f"the request cannot be read; upgrade flowlog in its sender: {error}", 400
+            )
         except RecursionError:
             return Response("the request is nested too deeply", 400)
         await caller_of(request.scope).admit(self.table_rule, {"table": forwarded.query.table})
@@ -362,7 +364,9 @@ class TableRoutes:
         try:
             asked = msgspec.json.decode(body, type=CatchUpRequest)
         except (msgspec.DecodeError, RecursionError) as error:
-            return Response(f"another version of flowlog? {error}", 400)
+            return Response(
+                f"the request cannot be read; upgrade flowlog in its sender: {error}", 400
+            )
 
         def answer() -> Response:
             assert self._events is not None
