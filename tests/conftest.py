@@ -13,7 +13,6 @@ import logging
 import os
 import random
 import signal
-from pathlib import Path
 from unittest.mock import Mock
 
 import pyarrow  # noqa: F401 (otherwise `flowlog sql` in this process would block pandas for good)
@@ -30,11 +29,11 @@ from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
 from tests.e2e.kafka_broker import NEWEST, OLDER, running_kafka
 from tests.external_broker import ExternalBroker
-from tests.suite.cpu_time import Recorder
 from tests.suite.shared_servers import shared_server
 from tests.waiting import stretched
 
 pytest_plugins = [
+    "tests.suite.cpu_time",  # Before `costly` imports it, so that pytest can rewrite it.
     "tests.suite.costly",
     "tests.suite.failures",
     "tests.suite.forking",
@@ -81,8 +80,6 @@ def pytest_configure(config: pytest.Config) -> None:
     broker_process.STOP_SECONDS = stretched(broker_process.STOP_SECONDS)
     if os.environ.get("FLOWLOG_CI") and native.codec is None:
         raise pytest.UsageError(f"CI must test the native codec: {native.why_missing}")
-    if path := os.environ.get("FLOWLOG_CPU_TIMES"):
-        config.pluginmanager.register(Recorder(Path(path).absolute()))
     # After `gc.freeze`, hypothesis cannot see who refers to its own random generator.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random`")
     gc.set_threshold(20_000)  # With the default, collections take up to a fifth of the CPU time.
@@ -158,7 +155,8 @@ def _keep_logging():
     """A command that runs in this process sets the level, and logs to this test's captured stream."""
     level = logging.root.level
     yield
-    logging.root.setLevel(level)
+    if logging.root.level != level:  # Setting it visits hundreds of loggers.
+        logging.root.setLevel(level)
     for handler in [one for one in logging.root.handlers if isinstance(one, LogHandler)]:
         logging.root.removeHandler(handler)
 
