@@ -36,7 +36,7 @@ jobs:
   another-turn:
     if: github.event.schedule != '17 4 * * 6'
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     env:
       FLOWLOG_TEST_TURN: ${{ github.run_number }}
     steps:
@@ -48,7 +48,7 @@ jobs:
         with:
           python-version-file: .python-version
       - uses: mamba-org/setup-micromamba@v3
-      - run: scripts/test --ci thorough kafka servers upgrade further slow
+      - run: scripts/test --ci always upgrade first further slow
 
   all-slow-cases:
     if: github.event.schedule != '17 2 * * *'

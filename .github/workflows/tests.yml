@@ -20,9 +20,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [quick, check, thorough, kafka, servers, browser, wheel, upgrade, native, further, slow]
+        suite: [quick, check, always, upgrade, first, browser, wheel, native, further, slow]
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90 # A suite that is named has no deadline.
     steps:
       - uses: actions/checkout@v5
         with:

@@ -7,7 +7,6 @@ The coordinator prints the reports.
 
 import os
 import signal
-from collections import deque
 from contextlib import ExitStack, closing, suppress
 from itertools import count
 from multiprocessing.connection import wait
@@ -20,9 +19,7 @@ from tests.suite.forked import Fork
 from tests.suite.shared_servers import keep_servers
 
 LONG_FOLDERS = "tests/e2e/", "tests/io/", "tests/streams/contract/", "tests/simulation/"
-"""Their files go first, so that no long file is left alone at the end.
-
-Before a deadline they go last, so that it leaves out few cases."""
+"""Their files go first, so that no long file is left alone at the end."""
 
 _run_numbers = count()
 
@@ -30,6 +27,10 @@ _run_numbers = count()
 class Hooks:
     def pytest_before_forks(self):
         """Called once in the coordinator, which may now import what the files share."""
+
+    @pytest.hookspec(firstresult=True)
+    def pytest_files_to_run(self, modules):
+        """The files in their order. The next one is taken only when it can start."""
 
 
 def pytest_addhooks(pluginmanager):
@@ -78,13 +79,13 @@ class Coordinator:
     def pytest_report_collectionfinish(self):
         return f"listed {len(self.modules)} files, whose tests are collected when they run"
 
+    @pytest.hookimpl(trylast=True)
+    def pytest_files_to_run(self, modules):
+        return sorted(modules, key=lambda module: not module.nodeid.startswith(LONG_FOLDERS))
+
     def pytest_runtestloop(self, session):
         self.is_listing = False
         option = session.config.option
-        has_deadline = bool(session.config.getoption("deadline", None))
-        self.modules.sort(
-            key=lambda module: module.nodeid.startswith(LONG_FOLDERS), reverse=not has_deadline
-        )
         with ExitStack() as stack:
             session.config._tmp_path_factory.getbasetemp()  # All forks must use the same one.
             keepers = [
@@ -92,18 +93,21 @@ class Coordinator:
                 for _ in range(option.processes)
             ]
             session.config.hook.pytest_before_forks()
-            self.run_files(session, self.modules, keepers, may_repeat=option.second_try)
+            modules = session.config.hook.pytest_files_to_run(modules=self.modules)
+            self.run_files(session, modules, keepers, may_repeat=option.second_try)
             modules = [first_run.module for first_run in self.unsteady]
             self.run_files(session, modules, keepers[:1], may_repeat=False)
         return True
 
     def run_files(self, session, modules, keepers, *, may_repeat):
         """Run as many files at a time as there are keepers, so that none shares a server."""
-        waiting, free_keepers, runs = deque(modules), list(keepers), []
+        waiting, free_keepers, runs = iter(modules), list(keepers), []
         try:
-            while waiting or runs:
-                while waiting and free_keepers:
-                    runs.append(FileRun(waiting.popleft(), free_keepers.pop(), may_repeat))
+            while True:
+                while free_keepers and (module := next(waiting, None)):
+                    runs.append(FileRun(module, free_keepers.pop(), may_repeat))
+                if not runs:
+                    return
                 wait([run.process.pipe for run in runs], timeout=1)
                 for run in [run for run in runs if not run.receive()]:
                     runs.remove(run)

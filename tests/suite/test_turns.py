@@ -1,12 +1,11 @@
 """Turns and their deadline leave out only what they may, and excuse only what they may."""
 
 import re
-import time
 
 import pytest
 
 from tests.suite.small_suite import run_pytest
-from tests.suite.turns import CASE_TURNS, SLOW_TURNS, stable_hash
+from tests.suite.turns import CASE_TURNS, SLOW_TURNS, position, stable_hash
 
 pytestmark = pytest.mark.thorough
 SLOW_TURN = f"--turn={stable_hash('test_it.py::test_slow') % SLOW_TURNS}"
@@ -27,6 +26,20 @@ def test_matrix(operator, fault): pass
 @pytest.mark.slow
 @pytest.mark.parametrize("size", ["small", "large"])
 def test_slow(size): pass
+"""
+KILL = """
+@pytest.mark.parametrize("victim", "abcdefgh")
+def test_a_kill(victim): pass
+"""
+FAR_DEADLINE = 10**10
+CLOCK = f"""
+import os, types
+from tests.suite import turns
+turns.time = types.SimpleNamespace(time=lambda: {2 * FAR_DEADLINE} if os.path.exists("late") else 0)
+"""
+PASSES_THE_DEADLINE = """
+def test_first(): open("late", "w").close()
+def test_last(): pass
 """
 CONTROLS = """
 from tests.negative_controls import expect_shown, shown_by
@@ -90,11 +103,51 @@ def test_the_first_and_the_further_cases_are_the_turn(tmp_path):
     assert functions == ["test_chosen", "test_matrix", "test_seeds"]
 
 
-def test_only_further_cases_give_way_to_the_deadline_and_they_are_named(tmp_path):
-    def run(*arguments):
-        return run_pytest(tmp_path, "--processes=1", SLOW_TURN, *arguments, test_it=CASES)
+def test_a_kill_has_a_first_case_that_changes_with_the_turn_and_stored_data_runs_whole(tmp_path):
+    files = {"test_it": f"{CASES}{KILL}", "test_stored_data": CASES}
+    kills = set()
+    for turn in range(CASE_TURNS):
+        done = run_pytest(tmp_path, f"--turn={turn}", "--cases=first", "-m", "always", **files)
+        (kill,) = names_with("PASSED", done)
+        assert kill.startswith("test_a_kill")
+        kills.add(kill)
+        assert passed_cases(done, "test_seeds") == set("012345678")
+        assert len(passed_cases(done, "test_matrix")) == 18
+    assert len(kills) > 1
 
-    late, early = run("--deadline=1"), run(f"--deadline={time.time() + 3_600}")
+
+def test_no_file_starts_after_the_deadline_and_each_turn_begins_with_others(tmp_path):
+    def run(turn):
+        arguments = "--processes=1", f"--turn={turn}", f"--deadline={FAR_DEADLINE}"
+        return run_pytest(tmp_path, *arguments, conftest=CLOCK, **files)
+
+    files = dict.fromkeys([f"test_{letter}" for letter in "abcdefgh"], PASSES_THE_DEADLINE)
+    started = []
+    for turn in range(3):
+        (tmp_path / "late").unlink(missing_ok=True)
+        done = run(turn)
+        assert done.returncode == 0, done.stdout
+        assert "left out 7 of 8 files, because the deadline had passed" in done.stdout
+        (file,) = set(re.findall(r"PASSED (\S+)::", done.stdout))
+        assert f"PASSED {file}::test_last" in done.stdout
+        started.append(file)
+    assert len(set(started)) == 3
+    assert run(0).returncode == 0, "that all files are late is no mistake"
+
+
+@pytest.mark.parametrize(
+    ("share", "turns"), [(0.59, 2), (0.42, 3), (0.25, 5), (0.18, 7), (0.11, 12)]
+)
+def test_turns_that_each_have_time_for_a_share_of_the_files_reach_them_all(share, turns):
+    for file in (f"tests/test_{number}.py" for number in range(1_000)):
+        assert min(position(file, turn) for turn in range(9, 9 + turns)) < share
+
+
+def test_within_a_file_only_further_cases_give_way_to_the_deadline_and_they_are_named(tmp_path):
+    def run(*arguments):
+        return run_pytest(tmp_path, SLOW_TURN, *arguments, test_it=CASES)
+
+    late, early = run("--deadline=1"), run(f"--deadline={FAR_DEADLINE}")
     assert names_with("PASSED", late) == names_with("PASSED", run("--cases=first"))
     assert names_with("PASSED", early) == names_with("PASSED", run())
     named = late.stdout.partition("because the deadline had passed:")[2].partition("Turn ")[0]

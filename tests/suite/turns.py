@@ -8,9 +8,14 @@ A function that has only `slow` cases runs its first case, in one of `SLOW_TURNS
 turn `release`. So put the smallest case first.
 
 Each function that is not `slow` has a first case in each of its suites. The turn's other cases
-are its further cases, and only they give way to `--deadline`. `--cases` runs either part.
+are its further cases. `--cases` runs either part. If the function is marked `always`, the turn
+chooses its first case. Of stored data, all cases are first cases.
+
+After `--deadline`, no file and no further case starts. Each turn then begins with other files, so
+all files get their turn on a machine of any speed. CI runs the first cases of `always` without one.
 """
 
+import math
 import time
 from collections import Counter, defaultdict
 from fnmatch import fnmatchcase
@@ -27,6 +32,21 @@ SLOW_TURNS = 16
 SLOW_TIMEOUT_S = 600
 SUITE_MARKERS = {"thorough", "kafka", "servers", "browser"}
 
+STEP = math.sqrt(2) - 1
+"""The share of the files by which each turn begins later than the one before.
+
+The multiples of this number spread evenly, and so do every third and every sixteenth of them."""
+
+STORED_DATA = "tests/upgrade/*", "tests/migrations/*", "*test_stored*"
+KILLS = "*kill*", "*crash*", "*_die_*", "*_dies*", "*death*", "tests/e2e/test_streams_chaos.py::*"
+SIMULATIONS = (
+    "*/simulation/*",
+    "tests/streams/life/*",
+    "*::test_a_seed_that_once_failed_passes",
+)
+ALWAYS = STORED_DATA + KILLS + SIMULATIONS
+"""The functions that count as marked `always`."""
+
 ONLY_IN_A_RELEASE = "tests/e2e/test_mixed_cluster.py::*", "*::test_superset_*"
 """Slow functions that get no numbered turn, because no script installs what they need."""
 
@@ -35,7 +55,7 @@ def pytest_addoption(parser):
     parser.addoption("--turn", help="a number, or 'release'; without it, all cases run")
     parser.addoption("--cases", choices=("first", "further"), help="only this part of the turn")
     parser.addoption(
-        "--deadline", type=float, help="no further case starts after this time, in Unix seconds"
+        "--deadline", type=float, help="in Unix seconds; no file or further case starts later"
     )
 
 
@@ -47,7 +67,14 @@ def pytest_configure(config):
         return
     if option.turn != "release" and not option.turn.isdecimal():
         raise pytest.UsageError(f"a turn is a number or 'release', not {option.turn!r}")
+    if option.turn == "release" and option.deadline:
+        raise pytest.UsageError("the turn 'release' has no deadline")
     config.pluginmanager.register(Turn(option.turn, option.cases, option.deadline))
+
+
+def pytest_itemcollected(item):
+    if matches(function_of(item), ALWAYS):
+        item.add_marker(pytest.mark.always)
 
 
 def function_of(item):
@@ -66,7 +93,13 @@ def is_slow(item):
     return item.get_closest_marker("slow") is not None
 
 
+def is_stored_data(item):
+    return matches(function_of(item), STORED_DATA)
+
+
 def takes_turns(item):
+    if is_stored_data(item):
+        return False
     if item.get_closest_marker("matrix"):
         return True
     axes = [marker.args for marker in item.iter_markers("parametrize")]
@@ -97,9 +130,19 @@ def cases_of_turn(cases, number):
     return chosen
 
 
+def position(file, number):
+    """Where a file is in the order of a turn, from 0 to 1. It does not depend on the other files."""
+    return (stable_hash(file) / 2**64 - number * STEP) % 1
+
+
+def failure_marks(node):
+    """The folder with the marks of a test file's cases."""
+    return cache_folder() / "failed-tests" / str(stable_hash(node.nodeid.partition("::")[0]))
+
+
 def failure_mark(item):
     """A file that exists while the case's last run on this machine has failed, in any checkout."""
-    return cache_folder() / "failed-cases" / str(stable_hash(item.nodeid))
+    return failure_marks(item) / str(stable_hash(item.nodeid))
 
 
 class Turn:
@@ -110,9 +153,28 @@ class Turn:
         self.failed_cases = set()
         self.left_out = defaultdict(Counter)
         """For each reason, the number of cases of each function."""
+        self.file_count = self.late_file_count = 0
 
     def pytest_report_header(self):
         return f"turn: {self.name}"
+
+    def is_late(self):
+        return self.deadline_s is not None and time.time() > self.deadline_s
+
+    def pytest_files_to_run(self, modules):
+        return None if self.deadline_s is None else self.files_until_the_deadline(modules)
+
+    def files_until_the_deadline(self, modules):
+        """First the files with a case that has failed, and then the others in the turn's order."""
+        self.file_count = len(modules)
+        failed = [module for module in modules if any(failure_marks(module).glob("*"))]
+        yield from failed
+        others = [module for module in modules if module not in failed]
+        for module in sorted(others, key=lambda module: position(module.nodeid, int(self.name))):
+            if self.is_late():
+                self.late_file_count += 1
+            else:
+                yield module
 
     @pytest.hookimpl(wrapper=True)
     def pytest_collection_modifyitems(self, config, items):
@@ -128,13 +190,21 @@ class Turn:
             reasons.update(self.slow_cases_left_out(cases))
             for suite_cases in by_suite(case for case in cases if not is_slow(case)):
                 reasons.update(self.other_cases_left_out(suite_cases))
-                self.first_cases.add(next(case for case in suite_cases if case not in reasons))
+                self.first_cases.update(self.first([c for c in suite_cases if c not in reasons]))
         left_out = [item for item in items if item in reasons or not self.is_in_part(item)]
         for item in left_out:
             if item in reasons and self.is_in_part(item):
                 item.user_properties.append(("left out", reasons[item]))
         config.hook.pytest_deselected(items=left_out)
         items[:] = [item for item in items if item not in reasons and self.is_in_part(item)]
+
+    def first(self, cases):
+        """Of the cases that a function has in this turn and in one suite, the first ones."""
+        if is_stored_data(cases[0]):
+            return cases
+        if cases[0].get_closest_marker("always"):
+            return [min(cases, key=lambda case: stable_hash(f"{self.name} {case.nodeid}"))]
+        return cases[:1]
 
     def is_in_part(self, item):
         return self.part in (None, "first" if item in self.first_cases else "further")
@@ -166,8 +236,7 @@ class Turn:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item):
-        is_late = self.deadline_s is not None and time.time() > self.deadline_s
-        if is_late and item not in self.first_cases and not failure_mark(item).exists():
+        if self.is_late() and item not in self.first_cases and not failure_mark(item).exists():
             item.user_properties.append(("left out", "the deadline had passed"))
             pytest.skip("the deadline has passed")
 
@@ -183,14 +252,12 @@ class Turn:
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self, item):
         report = yield
-        if item not in self.first_cases:
-            mark = failure_mark(item)
-            if report.failed:
-                self.failed_cases.add(item)
-                mark.parent.mkdir(parents=True, exist_ok=True)
-                mark.write_text(item.nodeid)
-            elif report.when == "teardown" and item not in self.failed_cases:
-                mark.unlink(missing_ok=True)
+        if report.failed:
+            self.failed_cases.add(item)
+            failure_marks(item).mkdir(parents=True, exist_ok=True)
+            failure_mark(item).write_text(item.nodeid)
+        elif report.when == "teardown" and item not in self.failed_cases:
+            failure_mark(item).unlink(missing_ok=True)
         return report
 
     def pytest_runtest_logreport(self, report):
@@ -208,7 +275,8 @@ class Turn:
     @pytest.hookimpl(trylast=True)
     def pytest_sessionfinish(self, session):
         """A selection whose cases all have other turns is no mistake."""
-        if self.left_out and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        has_left_out = self.left_out or self.late_file_count
+        if has_left_out and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
             session.exitstatus = pytest.ExitCode.OK
 
     def pytest_terminal_summary(self, terminalreporter):
@@ -218,3 +286,8 @@ class Turn:
             )
             for function, count in sorted(counts.items()):
                 terminalreporter.write_line(f"{count:6}  {function}")
+        if self.late_file_count:
+            terminalreporter.write_line(
+                f"Turn {self.name} left out {self.late_file_count} of {self.file_count} files,"
+                " because the deadline had passed"
+            )
