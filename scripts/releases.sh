@@ -1,25 +1,14 @@
-# Sourced by the scripts that run a released commit, once .venv-test exists and conda.sh is sourced.
+#!/usr/bin/env bash
+# Install one released commit, unless it is there, and print its folder: scripts/releases.sh COMMIT
+# It needs .venv-test, and the git history: a shallow clone lacks the releases.
+# FLOWLOG_RELEASE_PYTHON names another Python than that of .python-version, or is `oldest` for the
+# oldest that the release supports. FLOWLOG_RELEASES names another folder than .releases.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+source scripts/conda.sh
 
-python=$PWD/.venv-test/bin/python
-release_version=${FLOWLOG_RELEASE_PYTHON:-$(< .python-version)}
-export FLOWLOG_RELEASES=$PWD/.releases/$release_version
 packages() { "$1" -c 'import sysconfig; print(sysconfig.get_path("purelib"))'; }
-
-# The releases share the locked packages of the last one, on a Python that they supported.
-# Sets `release_python` and `shared`.
-install_release_packages() {
-  local last environment
-  last=$(tail -n 1 tests/upgrade/releases.txt)
-  environment=$FLOWLOG_RELEASES/packages release_python=$(find_python "$release_version")
-  if [[ ! -f $environment/.made-for || $(cat "$environment/.made-for") != "$last" ]]; then
-    require_commit "$last"
-    "$release_python" -m venv --clear --without-pip "$environment"
-    git show "$last:requirements-dev.lock" > "$environment/requirements.txt"
-    install_into "$environment" --no-deps --requirement "$environment/requirements.txt"
-    echo "$last" > "$environment/.made-for"
-  fi
-  release_python=$environment/bin/python shared=$(packages "$environment/bin/python")
-}
+oldest_python() { git show "$1:pyproject.toml" | sed -n 's/^requires-python = ">=\([0-9.]*\).*/\1/p'; }
 
 require_commit() {
   git cat-file -e "$1^{commit}" || {
@@ -28,13 +17,34 @@ require_commit() {
   }
 }
 
+# Another Python than the project's is conda-forge's, because 0.3.0 fails on early patch releases of 3.11.
+base_python() {
+  [[ $version != "$(< .python-version)" ]] || { find_python "$version" && return; }
+  conda_install ".venv-python-$version" python3 "python=$version" >&2
+  echo "$PWD/.venv-python-$version/bin/python3"
+}
+
+# The releases share the locked packages of the last one that supports this Python.
+install_packages() {
+  local release last environment=$home/packages
+  for release in $(< tests/upgrade/releases.txt); do
+    require_commit "$release"
+    if printf '%s\n' "$(oldest_python "$release")" "$version" | sort -CV; then last=$release; fi
+  done
+  [[ -f $environment/.made-for && $(cat "$environment/.made-for") == "$last" ]] && return
+  "$(base_python)" -m venv --clear --without-pip "$environment"
+  git show "$last:requirements-dev.lock" > "$environment/requirements.txt"
+  install_into "$environment" --no-deps --requirement "$environment/requirements.txt"
+  echo "$last" > "$environment/.made-for"
+}
+
 # A release has its own source, commands and native codec.
 install_release() {
-  local commit=$1 folder=$FLOWLOG_RELEASES/$1
-  [[ -f $folder/.made-for && $(cat "$folder/.made-for") == "$shared $release_python" ]] && return
-  require_commit "$commit"
+  local python=$home/packages/bin/python shared
+  shared=$(packages "$python")
+  [[ -f $folder/.made-for && $(cat "$folder/.made-for") == "$shared $python" ]] && return
   rm -rf "$folder"
-  "$release_python" -m venv --without-pip "$folder"
+  "$python" -m venv --without-pip "$folder"
   mkdir "$folder/source"
   git archive "$commit" | tar -x -C "$folder/source"
   printf '%s\n' "$folder/source" "$shared" > "$(packages "$folder/bin/python")/flowlog.pth"
@@ -42,13 +52,17 @@ install_release() {
     'if __name__ == "__main__":' '    sys.exit(main())' > "$folder/bin/flowlog"
   chmod +x "$folder/bin/flowlog"
   if [[ -f $folder/source/hatch_build.py ]]; then
-    (cd "$folder/source" && "$release_python" -c 'from hatch_build import *; compile_codec(Path(), MODULE)')
+    (cd "$folder/source" && "$python" -c 'from hatch_build import *; compile_codec(Path(), MODULE)')
   fi
-  echo "$shared $release_python" > "$folder/.made-for"
+  echo "$shared $python" > "$folder/.made-for"
 }
 
-install_releases() {
-  local commit
-  install_release_packages
-  for commit in $(< tests/upgrade/releases.txt); do install_release "$commit"; done
-}
+commit=$1
+require_commit "$commit"
+version=${FLOWLOG_RELEASE_PYTHON:-$(< .python-version)}
+[[ $version != oldest ]] || version=$(oldest_python "$commit")
+home=${FLOWLOG_RELEASES:-$PWD/.releases}/$version
+folder=$home/$commit
+install_packages >&2
+install_release >&2
+echo "$folder"

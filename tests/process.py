@@ -6,11 +6,9 @@ import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.waiting import DEADLINE_S, stretched, wait_until
-
-T = TypeVar("T")
 
 
 def _exists(pid: int) -> bool:
@@ -89,7 +87,9 @@ class Process(subprocess.Popen):
     def check_running(self) -> None:
         assert self.poll() is None, f"{self.args} ended by itself:\n{self.log[-8000:]}"
 
-    def wait_until(self, reached: Callable[[], T], what: str, deadline_s: float = DEADLINE_S) -> T:
+    def wait_until[T](
+        self, reached: Callable[[], T], what: str, deadline_s: float = DEADLINE_S
+    ) -> T:
         """Wait for a condition, but fail at once if the process ends first."""
 
         def check() -> T:

@@ -7,14 +7,11 @@ import os
 import time
 from collections.abc import Callable
 from inspect import isawaitable
-from typing import TypeVar
 
 import anyio
 
 PATIENCE = float(os.environ.get("FLOWLOG_TEST_PATIENCE", "1"))
 DEADLINE_S = 120.0
-
-T = TypeVar("T")
 
 
 def stretched(seconds: float) -> float:
@@ -41,7 +38,7 @@ class Deadline:
             raise TimeoutError(f"after {self.seconds} s: {problem}")
 
 
-def wait_until(
+def wait_until[T](
     reached: Callable[[], T],
     what: str = "reached",
     *,

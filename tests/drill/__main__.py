@@ -12,13 +12,13 @@ from tests.drill.checks import check_everything
 from tests.drill.deployment import DrillDeployment
 from tests.drill.shell import report
 from tests.drill.steps import STEPS, install
-from tests.upgrade.releases import LAST, RELEASES, TREE
+from tests.upgrade.releases import LAST, TREE
 
 
-def drill(folder, names, release):
+def drill(folder, names):
     steps = {"install": install} | {n: STEPS[n] for n in STEPS if n in names}
     with ExitStack() as stack:
-        deployment = DrillDeployment(folder, release if "upgrade" in names else TREE, stack)
+        deployment = DrillDeployment(folder, LAST if "upgrade" in names else TREE, stack)
         for name, step in steps.items():
             report(name)
             try:
@@ -37,10 +37,7 @@ def main():
         nargs="*",
         default=list(STEPS),
         help=f"some of these, which run in this order: {', '.join(STEPS)}."
-        " The cluster begins on a release if upgrade is among them, else on the working tree",
-    )
-    parser.add_argument(
-        "--release", choices=RELEASES[2:], default=LAST, help="where the upgrade starts"
+        " The cluster begins on the last release if upgrade is among them, else on the working tree",
     )
     parser.add_argument("--keep", action="store_true", help="keep the logs of a drill that passes")
     arguments = parser.parse_args()
@@ -51,7 +48,7 @@ def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # The servers must end too.
     folder, began_s = Path(tempfile.mkdtemp(prefix="flowlog-drill-")), time.monotonic()
     report(f"in {folder}")
-    drill(folder, arguments.steps, arguments.release)
+    drill(folder, arguments.steps)
     report(f"the drill has passed in {time.monotonic() - began_s:.0f} s")
     if not arguments.keep:
         shutil.rmtree(folder)

@@ -142,8 +142,7 @@ def get(deployment, address, path, login):
 
 
 def ask_console(deployment, path, person=None):
-    token = "", deployment.shell.read("secrets/http.token")
-    login = (person or deployment.admin()) if deployment.has_logins else token
+    login = person or deployment.admin()
     response = get(deployment, CONSOLE_HTTP, f"api/v1/{path}", login)
     expect(response.is_success, response.text)
     return response.json()
@@ -156,9 +155,7 @@ def console_shows_the_cluster(deployment):
 
 
 def console_refuses_others(deployment):
-    logins = [None]
-    if deployment.has_logins:
-        logins += [("", deployment.shell.read("secrets/metrics-token")), deployment.reader]
+    logins = None, ("", deployment.shell.read("secrets/metrics-token")), deployment.reader
     for login in logins:
         response = get(deployment, CONSOLE_HTTP, "api/v1/records?topic=orders", login)
         assert not response.is_success, f"{login} may read the orders"

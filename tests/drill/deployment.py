@@ -14,7 +14,6 @@ from tests.drill.guide import GuideSection, for_node, says
 from tests.drill.load import CountedLoad
 from tests.drill.shell import OperatorShell
 from tests.servers.prometheus import Prometheus
-from tests.upgrade.releases import THIRD
 
 SHOP_PASSWORD = "the password of the shop"
 WORKER_HTTP, CONSOLE_HTTP = "127.0.0.1:6066", "127.0.0.1:6060"
@@ -33,8 +32,6 @@ class DrillDeployment:
         self.load = CountedLoad()
         stack.callback(self.load.stop)
         self.voters = {1, 2, 3}
-        self.has_logins = release != THIRD
-        """Whether the HTTP ports take personal logins and the metrics token."""
         self.reader = None
         """The user and password of a person who may only read the table."""
         self.broker_command = self.worker_command = ""
@@ -108,8 +105,7 @@ class DrillDeployment:
         self.load.start(self.login())
 
     def start_console(self):
-        login = "" if self.has_logins else " --profile admin"
-        command = says("upgrading-earlier", f"flowlog console{login}")
+        command = says("operating/logins", "flowlog console")
         self.shell.serve("console", f"{command} --http {CONSOLE_HTTP}")
 
     def start_worker(self):
@@ -146,8 +142,6 @@ class DrillDeployment:
         """The guide's file with today's targets, and shorter intervals."""
         first = GuideSection("operating/watch", "Metrics, alerts and a dashboard").block("yaml")
         secured = GuideSection("operating/monitoring", "On a secured cluster").block("yaml")
-        if not self.has_logins:
-            secured = secured.replace("metrics-token", "http.token")
         config = yaml.safe_load(first) | yaml.safe_load(secured)
         config["global"] = {"scrape_interval": "3s", "evaluation_interval": "3s"}
         for job in config["scrape_configs"]:

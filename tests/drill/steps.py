@@ -61,8 +61,6 @@ def upgrade(deployment):
 
 def let_people_log_in(deployment):
     shell = deployment.shell
-    if not deployment.has_logins:
-        _turn_logins_on(deployment)
     with following("operating/logins", "Let a person read a table") as guide:
         shell.run(guide.next("users add alice"), answer=ALICE_PASSWORD)
         shell.run(guide.next("grant-table"))
@@ -70,20 +68,6 @@ def let_people_log_in(deployment):
         checks.check_orders(deployment)
         for query in guide.rest():
             assert "sum" in shell.run(query, **password_variable(ALICE_PASSWORD))
-
-
-def _turn_logins_on(deployment):
-    with following("upgrading-earlier", "Personal logins and the metrics token") as guide:
-        deployment.type(*guide.rest())
-        guide.says("Add these keys to `[http]` in `flowlog.toml`")
-        deployment.shell.edit("flowlog.toml", r"^\[http\]\n", "[http]\n" + guide.block("toml"))
-        deployment.has_logins = True
-        guide.says("Restart the brokers and the workers one at a time.")
-        restart_brokers(deployment)
-        deployment.restart_console()
-        deployment.restart_worker()
-        guide.says("Give Prometheus `metrics-token` in place of `http.token`, and reload it.")
-        deployment.reload_prometheus()
 
 
 def add_broker(deployment):

@@ -1,5 +1,3 @@
-"""These tests need the released commits, which `scripts/upgrade-test` installs."""
+"""The tests in `installed` install a release. They run only if named, as `scripts/upgrade-test` does."""
 
-import os
-
-collect_ignore_glob = [] if os.environ.get("FLOWLOG_RELEASES") else ["test_*.py"]
+collect_ignore = ["installed"]

@@ -1,27 +1,30 @@
 """Runs brokers and workers of a released commit, or of the working tree."""
 
+import fcntl
 import json
 import os
 import subprocess
 import sys
 import time
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
-import pytest
-
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from tests.process import Process
-from tests.waiting import stretched
+from tests.waiting import stretched, wait_until
 
+ROOT = Path(__file__).parents[2]
 RELEASES = tuple(Path(__file__).with_name("releases.txt").read_text().split())
-"""The released commits, the oldest first. The scripts install those of the same list."""
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES[:7]
+"""The released commits, the oldest first."""
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH = RELEASES[:8]
 LAST, TREE = RELEASES[-1], "tree"
 WAIT_S = 120
+POLL_S = 0.25
+"""Each look at a worker's tables costs it CPU time."""
 QUICK = {
     "offsets.topic.num.partitions": "2",
     "transaction.state.log.num.partitions": "2",
@@ -29,30 +32,24 @@ QUICK = {
 }
 
 
-earlier_release = pytest.mark.slow
-"""Marks a test of an earlier release that CI need not run for each commit."""
-
-
-def between(first, last):
-    """These two releases and those between them, as parameters of a test. CI runs the last."""
-    earlier = RELEASES[RELEASES.index(first) : RELEASES.index(last)]
-    return [*(pytest.param(release, marks=earlier_release) for release in earlier), last]
-
-
-def since(first):
-    """This release and the later ones, as parameters of a test."""
-    return between(first, LAST)
-
-
-def variants(first, *others):
-    """Parameters of a test, of which CI runs the first."""
-    return [first, *(pytest.param(one, marks=pytest.mark.slow) for one in others)]
+@cache
+def install(release):
+    """The release's folder, with `bin` and `source`. The first call installs it."""
+    script = ROOT / "scripts" / "releases.sh"
+    with script.open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Releases share their packages.
+        return Path(run(script, release).strip())
 
 
 def command(release):
-    if release == TREE:
-        return str(Path(sys.executable).with_name("flowlog"))
-    return str(Path(os.environ["FLOWLOG_RELEASES"], release, "bin", "flowlog"))
+    """The path of the release's `flowlog`."""
+    folder = Path(sys.executable).parent if release == TREE else install(release) / "bin"
+    return str(folder / "flowlog")
+
+
+def flowlog_words(release):
+    """The same as a command line. That of the tree has the form that `tests.suite.forking` forks."""
+    return [sys.executable, "-P", "-m", "flowlog"] if release == TREE else [command(release)]
 
 
 def run(*arguments, **options):
@@ -65,13 +62,13 @@ def run(*arguments, **options):
 
 
 def flowlog(release, *arguments, **options):
-    return run(command(release), *arguments, **options)
+    return run(*flowlog_words(release), *map(str, arguments), **options)
 
 
 @contextmanager
 def started(release, *arguments, **options):
     """A command that runs beside the test, and is killed at the end of the block."""
-    with Process([command(release), *arguments], **options) as process:
+    with Process([*flowlog_words(release), *arguments], **options) as process:
         try:
             yield process
         finally:
@@ -84,21 +81,29 @@ def python(release, *arguments, **options):
 
 def broker(release, data_dir, properties=QUICK, port=0, **options):
     script = 'until [ "$1" = broker ]; do shift; done; exec "$0" "$@"'
-    instead_of_python = ["sh", "-c", script, command(release)]
+    instead_of_python = [] if release == TREE else ["sh", "-c", script, command(release)]
     process = BrokerProcess(data_dir, properties, prefix=instead_of_python, **options)
     process.port = port
     return process
+
+
+def differences(found, wanted, place=""):
+    """A text that shows only the entries that differ, if both are dictionaries."""
+    if not (isinstance(found, dict) and isinstance(wanted, dict)):
+        return f"{place}found {found!r}, wanted {wanted!r}"
+    keys = (key for key in found | wanted if found.get(key) != wanted.get(key))
+    return "\n".join(differences(found.get(x), wanted.get(x), f"{place}{x!r}: ") for x in keys)
 
 
 class ReleaseWorker:
     """A worker of a release, or of the working tree."""
 
     def __init__(self, release, program, bootstrap, folder, env, *options):
-        folder.mkdir(exist_ok=True)
+        (folder / "logs").mkdir(parents=True, exist_ok=True)
         self.http = f"127.0.0.1:{free_ports(1)[0]}"
-        log_path = folder / f"{time.time_ns()}.log"
+        log_path = folder / "logs" / f"{time.time_ns()}.log"
         arguments = [program, "-b", bootstrap, "--state-dir", folder / "state", "--http", self.http]
-        words = [command(release), "worker", *arguments, *options]
+        words = [*flowlog_words(release), "worker", *arguments, *options]
         self.process = Process(words, log_path, cwd=folder, env=os.environ | env)
 
     @property
@@ -121,11 +126,20 @@ class ReleaseWorker:
             return str(error)
 
     def wait_until(self, get, wanted=True):
-        try:
-            self.process.wait_until(lambda: get() == wanted, repr(wanted), WAIT_S)
-        except TimeoutError as error:
-            error.add_note(f"found: {get()!r}")
-            raise
+        """Fails at once if the worker ends."""
+
+        def is_reached():
+            found[:] = [get()]
+            if found != [wanted]:
+                self.process.check_running()
+            return found == [wanted]
+
+        def explain():
+            return f"{differences(found[0], wanted)}\n{self.log[-3000:]}"
+
+        found = []
+        options = {"deadline_s": WAIT_S, "step": lambda: time.sleep(POLL_S), "explain": explain}
+        wait_until(is_reached, "as wanted", **options)
 
     def stop(self):
         self.process.stop(WAIT_S)

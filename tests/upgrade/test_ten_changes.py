@@ -1,7 +1,7 @@
-"""A shop that 02b56778 has run goes through ten changes, under traffic and with a kill in each.
+"""A shop goes through ten changes, under traffic and with a kill in each.
 
-Workers and commands have only the rights that `acl grant-app` of 02b56778 gave. To run some changes
-alone, name them: FLOWLOG_TEST_CHANGES=promote,roll_back. The logs are in the test's folder.
+Workers and commands have only the rights that `acl grant-app` gave before the first change.
+To run some changes alone, name them: FLOWLOG_TEST_CHANGES=promote,roll_back. The logs are in the test's folder.
 """
 
 import os
@@ -12,10 +12,10 @@ from functools import partial
 import pytest
 
 from flowlog.testing import broker_process
+from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
 from tests.e2e.login_node import node_with_logins
 from tests.servers.postgres import PostgresServer
-from tests.upgrade.releases import THIRD, TREE, broker
 from tests.upgrade.shop.deployment import PROGRAM, WAIT_S, ShopDeployment
 
 BUILDING = "writes and serves queries as before"
@@ -130,7 +130,7 @@ def repartition(shop):
 
 
 def replay_letters(shop):
-    """Most letters are those of 02b56778. A worker dies in their replay."""
+    """A worker dies in the replay."""
     shop.stop_workers()
     shop.features.add("coupons")
     shop.plant_crash("coupons")
@@ -168,11 +168,10 @@ CHANGES = (
 
 @pytest.fixture(params=["builtin", "apache"])
 def shop(request, tmp_path, monkeypatch):
-    """The shop after its time on 02b56778, and a rolling upgrade."""
     for limit in "START_SECONDS", "STOP_SECONDS":
         monkeypatch.setattr(broker_process, limit, WAIT_S)
     is_apache = request.param == "apache"
-    make = partial(KafkaNode, kafka=fetched_distribution()) if is_apache else partial(broker, THIRD)
+    make = partial(KafkaNode, kafka=fetched_distribution()) if is_apache else BrokerProcess
     with ExitStack() as stack:
         node = stack.enter_context(node_with_logins(make, tmp_path / "broker", "shop"))
         shop = ShopDeployment(node, stack.enter_context(PostgresServer()), tmp_path, stack)
@@ -182,16 +181,6 @@ def shop(request, tmp_path, monkeypatch):
             shop.traffic.send(7, customer="ada", coupon=coupon)
         shop.traffic.send(1000)
         shop.start_workers()
-        shop.check()
-        shop.release = TREE
-        if not is_apache:
-            node.stop()
-            stack.enter_context(broker(TREE, node.data_dir, node.properties, node.port))
-        with shop.traffic.flowing():
-            for number in 0, 1:
-                shop.workers[number].stop()
-                shop.start_worker(number)
-                shop.wait_for_text(shop.workers[number], "to be restored")
         shop.check()
         yield shop
 

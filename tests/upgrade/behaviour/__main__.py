@@ -1,23 +1,21 @@
-"""Runs generated apps on a release and on the working tree: python -m tests.upgrade.behaviour --seeds 500
+"""Runs generated apps on the last release and on the working tree: python -m tests.upgrade.behaviour --seeds 500
 
 The apps have every kind of step, `emit=`, error policy and slow call. They run in `app.test()`, and on
 simulated workers. Results, dead letters, late records, tables and the calls that the functions get must
 be equal, as far as the manual makes them definite; see `promises`. `corrections` lists what may differ.
 
-An app that the release refuses is counted, and not compared. `scripts/upgrade-test` installs the releases.
+An app that the release refuses is counted, and not compared.
 
 With `--release tree --schedule 1`, the tree is compared with itself under other timing. A difference
 is then a bug of the tree, or something that this test should not compare.
 """
 
 import argparse
-import os
 import sys
-from pathlib import Path
 
-from tests.upgrade.behaviour.comparison import ROOT, Comparison
-from tests.upgrade.behaviour.corrections import corrections_since
-from tests.upgrade.releases import LAST, RELEASES, SIXTH, TREE, command
+from tests.upgrade.behaviour.comparison import Comparison
+from tests.upgrade.behaviour.corrections import CORRECTIONS
+from tests.upgrade.releases import LAST, TREE
 
 ROUND_SEEDS = 100
 """Differences are printed after each round of so many seeds."""
@@ -29,16 +27,10 @@ def main():
     )
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=100)
-    parser.add_argument(
-        "--release", choices=[*RELEASES[RELEASES.index(SIXTH) :], TREE], default=LAST
-    )
+    parser.add_argument("--release", choices=[LAST, TREE], default=LAST)
     parser.add_argument("--schedule", type=int, default=0, help="other timing for the tree")
     options = parser.parse_args()
-    python = (ROOT / ".python-version").read_text().strip()
-    os.environ.setdefault("FLOWLOG_RELEASES", str(ROOT / ".releases" / python))
-    if not Path(command(options.release)).exists():
-        parser.error(f"{options.release} is not installed; run scripts/upgrade-test")
-    corrections = [] if options.release == TREE else corrections_since(options.release)
+    corrections = [] if options.release == TREE else CORRECTIONS
     seeds, earlier, later = range(options.first, options.first + options.seeds), [], []
     for start in range(0, len(seeds), ROUND_SEEDS):
         some = seeds[start : start + ROUND_SEEDS]

@@ -9,10 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tests.upgrade.releases import TREE, command
+from tests.upgrade.releases import ROOT, TREE, command
 from tests.waiting import stretched
 
-ROOT = Path(__file__).parents[3]
 SHOWN_LINES = 4
 COMPARABLE = "finished", "stopped"
 

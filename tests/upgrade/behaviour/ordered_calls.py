@@ -14,7 +14,7 @@ CALLS_S = 0.02, 0.4, 0.4
 
 
 def ordering_key_of(call):
-    key = call.lane if hasattr(call, "lane") else call.ordering_key  # Releases call it `lane`.
+    key = call.ordering_key
     return call if key is None else (call.caller.step, key)
 
 

@@ -37,11 +37,11 @@ class StartedCommand:
 
 
 class ShopDeployment:
-    """New processes get the present `release`, `version` and `features`. `stack` ends them all."""
+    """New processes get the present `version` and `features`. `stack` ends them all."""
 
     def __init__(self, broker, database, folder, stack):
         self.broker, self.database, self._folder, self._stack = broker, database, folder, stack
-        self.release, self.version, self.features = releases.THIRD, 1, set()
+        self.version, self.features = 1, set()
         self.traffic, self.erased = OrderTraffic(broker.bootstrap), set()
         self.admin = admin_of(Cluster(ClientSettings(broker.bootstrap, timeout_s=60)))
         self.workers = {}
@@ -57,7 +57,7 @@ class ShopDeployment:
 
     def start_worker(self, number):
         place = self.broker.login_address, self._folder / f"worker-{number}-v{self.version}"
-        worker = releases.worker(self.release, PROGRAM, *place, self._variables, *AS_SHOP)
+        worker = releases.worker(releases.TREE, PROGRAM, *place, self._variables, *AS_SHOP)
         self.workers[number] = self._stack.enter_context(worker)
 
     def start_workers(self):
@@ -95,12 +95,12 @@ class ShopDeployment:
 
     def administer(self, *arguments):
         arguments = "-b", self.broker.bootstrap, *arguments
-        return releases.flowlog(self.release, *arguments, env=os.environ | self._variables)
+        return releases.flowlog(releases.TREE, *arguments, env=os.environ | self._variables)
 
     def start(self, *arguments):
         name = self._folder / f"{time.time_ns()}-{arguments[1]}"
         output, errors = name.with_suffix(".json"), name.with_suffix(".log")
-        program = releases.command(self.release), "-b", self.broker.login_address, *AS_SHOP
+        program = *releases.flowlog_words(releases.TREE), "-b", self.broker.login_address, *AS_SHOP
         with output.open("w") as stdout, errors.open("w") as stderr:
             process = Process(
                 [*program, "-o", "json", *arguments],

@@ -1,4 +1,4 @@
-"""The shop's code at each stage. Without SHOP_FEATURES, it also runs on 02b56778."""
+"""The shop's code at each stage."""
 
 import os
 import signal

@@ -1,9 +1,8 @@
 """An aggregate with a projection and a process manager, in the API of the third release.
 
-As a program, it sends commands and prints what it then reads: bank.py BOOTSTRAP ID=AMOUNT ...
+As a program, it calls one of its client functions, and prints the result: bank.py FUNCTION BOOTSTRAP ...
 
-BANK_PROFILES adds steps for the values that need 0.5.0, and the program then prints their events. The
-steps that the file `fault` names fail.
+BANK_PROFILES adds steps for the values that need 0.5.0. The steps that the file `fault` names fail.
 """
 
 import asyncio
@@ -36,7 +35,7 @@ class Changed:
 
 
 app = fl.App("bank", partitions=2)
-accounts = app.aggregate("accounts", state=Account)
+accounts = app.aggregate("accounts", state=Account, remember="36500d")
 
 
 @accounts.command
@@ -62,7 +61,8 @@ def charge(event: Changed, ctx: fl.Ctx) -> None:
         ctx.execute(accounts, "fees", Change(1))
 
 
-async def main(bootstrap, *commands):
+async def execute(bootstrap, *commands):
+    """For commands like ID=AMOUNT: the version after each, all events' amounts, and the balance."""
     versions = []
     async with app.connect(bootstrap):
         for name, amount in (command.split("=") for command in commands):
@@ -72,7 +72,7 @@ async def main(bootstrap, *commands):
             except fl.Reject:
                 versions.append(None)
         history = [entry.event.amount async for entry in accounts.history("ada")]
-        print(json.dumps([versions, history, (await accounts.get("ada")).balance]))
+        return [versions, history, (await accounts.get("ada")).balance]
 
 
 if HAS_PROFILES:
@@ -181,13 +181,13 @@ if HAS_PROFILES:
     def updated(account: Account, event: Patched | Learned) -> Account:
         return account
 
-    async def print_profile_events(bootstrap, *amounts):
+    async def profile_events(bootstrap, *amounts):
         async with app.connect(bootstrap):
             for amount in amounts:
                 await profiles.execute("ada", Change(int(amount)), timeout="2m")
             events = [entry.event async for entry in profiles.history("ada")]
-            print(json.dumps([describe(*vars(event).values()) for event in events]))
+            return [describe(*vars(event).values()) for event in events]
 
 
 if __name__ == "__main__":
-    asyncio.run((print_profile_events if HAS_PROFILES else main)(*sys.argv[1:]))
+    print(json.dumps(asyncio.run(globals()[sys.argv[1]](*sys.argv[2:]))))

@@ -1,11 +1,10 @@
 """Views that 0.3.0 and 0.4.0 store partitioned, and that are gathered when they are new.
 
-BOOKS_ADDS_VIEW adds a view, BOOKS_DATABASE a sink, and BOOKS_FILES a source of the transfers.
-A worker reads no record of the topics that the file BOOKS_HELD names, but goes on committing.
+BOOKS_DATABASE adds a sink, and BOOKS_FILES a source of the transfers.
 
 The rest needs 0.5.0. BOOKS_ANSWERS adds a sink of whole answers, and so many views that commits are long.
-With it, BOOKS_HELD may also name the points of `stall_gathering`. BOOKS_FEES adds a step that reads the
-file `fee`, with three sinks in the folder that it names.
+With it, the file of `holding` may also name "sink", and the points of `stall_gathering`. BOOKS_FEES adds
+a step that reads the file `fee`, with three sinks in the folder that it names.
 """
 
 import json
@@ -18,6 +17,8 @@ import flowlog as fl
 
 PARTITIONS, VERSION = int(os.getenv("BOOKS_PARTITIONS", "2")), int(os.getenv("BOOKS_VERSION", "1"))
 FEE_FACTOR = 1
+if HOLDS := os.environ.get("HOLDS"):
+    from holding import is_held
 
 
 @dataclass
@@ -51,8 +52,6 @@ for view in balances, total, regions:
     view.to(f"out-{view.name}")
 if database := os.environ.get("BOOKS_DATABASE"):
     balances.to(fl.io.sql(f"sqlite:///{database}", table="balances"))
-if os.environ.get("BOOKS_ADDS_VIEW"):
-    app.view("added", "select count(*) as accounts from accounts", backfill=True)
 
 if folder := os.environ.get("BOOKS_FEES"):
 
@@ -63,11 +62,6 @@ if folder := os.environ.get("BOOKS_FEES"):
     charged.to(fl.io.sql(f"sqlite:///{folder}/books.db", table="fees", key=()))
     charged.to(fl.io.csv(f"{folder}/fees.csv", key=()))
     charged.to(fl.io.parquet(f"{folder}/fees", max_age="100ms", key=()))
-
-
-def is_held(name):
-    path = os.environ.get("BOOKS_HELD")
-    return bool(path) and name in Path(path).read_text().split()
 
 
 class Answers:
@@ -90,12 +84,10 @@ class Answers:
         return None
 
     def write(self, batch):
-        if is_held("sink"):
+        if HOLDS and is_held("sink"):
             raise fl.RetryLaterError("the sink is held", after_s=0.2)
         with self._path.open("a") as file:
-            print(
-                json.dumps({row.value["name"]: row.value["cents"] for row in batch.rows}), file=file
-            )
+            print(json.dumps({repr(row.key): row.value for row in batch.rows}), file=file)
 
 
 def stall_gathering():
@@ -104,7 +96,7 @@ def stall_gathering():
 
     try:
         from flowlog.streams.operators.gathering.staged_rows import Hold, StagedRows
-    except ImportError:  # An earlier release.
+    except ImportError:  # 0.5.0
         from flowlog.streams.operators.gathering.held_rows import HeldRows as StagedRows
         from flowlog.streams.operators.gathering.held_rows import Hold
 
@@ -133,13 +125,5 @@ if answers := os.environ.get("BOOKS_ANSWERS"):
     balances.to(Answers(answers))
     for number in range(12):
         app.view(f"{'long_' * 32}{number}", "select count(*) as accounts from accounts")
-    if os.environ.get("BOOKS_HELD"):
+    if HOLDS:
         stall_gathering()
-
-if os.environ.get("BOOKS_HELD"):
-    from flowlog.streams.runtime.version_guard import VersionGuard
-
-    def admit(guard, polled, has_task):
-        return guard._held.admit(polled, lambda part: 0 if is_held(part[0]) else None, has_task)
-
-    VersionGuard.admit = admit

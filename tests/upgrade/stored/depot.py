@@ -1,6 +1,7 @@
 """An app with what the third release adds: connectors, schemas and dead letters.
 
-Numbers come from four sources, and go to three targets. All paths start at the folder in DEPOT.
+Numbers come from several sources, and go to several targets. DEPOT_DATABASE adds a source and a sink of
+PostgreSQL, and DEPOT_TEXT_FILES the sinks that need 0.4.0.
 """
 
 import os
@@ -13,7 +14,7 @@ from pathlib import Path
 
 import flowlog as fl
 
-HOME, DATABASE = Path(os.environ["DEPOT"]), os.environ["DEPOT_DATABASE"]
+HOME, DATABASE = Path.cwd(), os.environ.get("DEPOT_DATABASE")
 CATALOG = {"uri": f"sqlite:///{HOME}/catalog.db", "warehouse": f"file://{HOME}/warehouse"}
 
 
@@ -52,9 +53,10 @@ def keyed(parcel: Parcel) -> fl.Rec[str, Parcel]:
 sources = [
     counter,
     app.source("files", fl.io.files(HOME / "*.csv", value=Parcel, settle="100ms")),
-    app.source("lines", fl.io.tail(HOME / "parcels.log", value=Parcel)),
-    app.source("rows", fl.io.postgres(DATABASE, table="parcels", value=Parcel)),
+    app.source("log-lines", fl.io.tail(HOME / "parcels.log", value=Parcel)),
 ]
+if DATABASE:
+    sources.append(app.source("rows", fl.io.postgres(DATABASE, table="parcels", value=Parcel)))
 for place, source in enumerate(sources):
     app.stream(source, name=f"keyed-{place}", to=parcels)(keyed)
 
@@ -69,7 +71,11 @@ def deliveries(parcel: Parcel) -> Delivery:
 
 totals = app.table(deliveries, name="totals", agg=fl.agg(total=fl.sum("number")))
 
-deliveries.to(fl.io.sql(DATABASE, table="deliveries", key=()))
 deliveries.to(fl.io.parquet(HOME / "archive", max_age="200ms", key=()))
 deliveries.to(fl.io.iceberg("lake", "depot.rows", properties=CATALOG, max_age="200ms", key=()))
 totals.to(fl.io.sql(f"sqlite:///{HOME}/totals.db", table="totals", key="origin"))
+if DATABASE:
+    deliveries.to(fl.io.sql(DATABASE, table="deliveries", key=()))
+if os.environ.get("DEPOT_TEXT_FILES"):
+    deliveries.to(fl.io.csv(HOME / "out" / "deliveries.csv", key=()))
+    deliveries.to(fl.io.jsonl(HOME / "out" / "deliveries.jsonl", key=()))

@@ -12,7 +12,7 @@ class Invoice:
 
 app = fl.App("desk", partitions=3)
 clicks, pings, orders, payments = (
-    app.topic(name, value=int) for name in ("clicks", "pings", "orders", "payments")
+    app.topic(f"desk-{name}", value=int) for name in ("clicks", "pings", "orders", "payments")
 )
 
 

@@ -16,8 +16,9 @@ class Points:
     points: int = 0
 
 
-app = fl.App("league", version=int(os.environ["LEAGUE_VERSION"]), partitions=2)
-results = app.topic("results", key=str, value=int)
+NAME = os.environ["LEAGUE"]
+app = fl.App(NAME, version=int(os.environ["LEAGUE_VERSION"]), partitions=2)
+results = app.topic(f"{NAME}-results", key=str, value=int)
 
 if os.environ["LEAGUE_CODE"] == "old":
 

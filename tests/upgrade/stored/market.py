@@ -1,12 +1,14 @@
 """An app with views, sorters, changing rows, stream joins, sessions and panes.
 
-A worker reads no record of the topics that the file MARKET_HELD names, but goes on committing.
+MARKET_MORE_VIEWS adds the views that need 0.4.0.
+
+As a program, it prints lists of its repartition topics. Only the earlier lists lead to a later one.
 """
 
+import json
 import os
 from dataclasses import dataclass
 from datetime import datetime
-from pathlib import Path
 
 import flowlog as fl
 
@@ -104,14 +106,35 @@ TABLES = {
         "best", "select shop, sum(price) as total from trades group by all order by 2 desc limit 2"
     ),
 }
+if os.environ.get("MARKET_MORE_VIEWS"):
+    STREAMS["both"] = app.view(
+        "both", "select id, price from trades union all select id, -price from offers"
+    )
+    equal = "select t.id, o.price from trades t join offers o on t.id = o.id"
+    STREAMS["equal"] = app.view("equal", equal, keep_streams=True)
+    copies = "select t.shop, w.price from trades t join wishes w on t.price < w.price - 70"
+    TABLES["copies"] = app.view("copies", f"{copies} and t.id % 3 = w.price % 3", keep_streams=True)
+    queries = {
+        "century": "select shop, count(*) as n from trades"
+        " where time > now() - interval 36500 days group by all",
+        "places": "select price, sum(price) over (partition by category order by price) as total"
+        " from products",
+        "rest": "select category from products except select category from wishes",
+        "everything": "select category, sum(price) as total"
+        " from (from products union all from wishes) group by all",
+    }
+    TABLES |= {name: app.view(name, query) for name, query in queries.items()}
 for name, step in (STREAMS | TABLES).items():
     step.to(f"out-{name}")
 
-if path := os.environ.get("MARKET_HELD"):
-    from flowlog.streams.runtime.version_guard import VersionGuard
+if os.environ.get("HOLDS"):
+    import holding  # noqa: F401
 
-    def admit(guard, polled, has_task):
-        held = Path(path).read_text().split()
-        return guard._held.admit(polled, lambda part: 0 if part[0] in held else None, has_task)
-
-    VersionGuard.admit = admit
+if __name__ == "__main__":
+    parts, levels = app.topology().sub_topologies, []
+    topics = {topic for part in parts for topic in part.topics if topic.endswith("-repartition")}
+    while topics:
+        later = {x.topic.name for part in parts if topics & set(part.topics) for x in part.writes}
+        levels.append(sorted(topics - later))
+        topics = later
+    print(json.dumps(levels))

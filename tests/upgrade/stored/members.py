@@ -1,7 +1,6 @@
-"""An app whose values releases up to 0.5.0 changed on the way. Each number from `numbers` makes one of each.
+"""An app whose values releases up to 0.5.0 changed on the way. Each number from `ages` makes one of each.
 
-MEMBERS_BOUNDED makes its list a deque of three items. With MEMBERS_CARDS, it keeps a field that has a serde.
-MEMBERS_FAULT stops it at the first record in its repartition topic.
+MEMBERS_BOUNDED makes its list a deque of three items.
 """
 
 import os
@@ -38,7 +37,7 @@ class Wallet:
 
 
 app = fl.App("members", partitions=1)
-numbers = app.topic("numbers", key=str, value=int)
+numbers = app.topic("ages", key=str, value=int)
 profiles = app.aggregate("profiles", state=Profile, init=lambda: Profile(plan="pro"))
 
 
@@ -65,8 +64,6 @@ def visits(number: int, ctx: fl.Ctx) -> Visit:
 
 @app.table(visits, by=lambda _: "ada")
 def seconds(seen: list[int], visit: Visit) -> list[int]:
-    if os.environ.get("MEMBERS_FAULT"):
-        raise ValueError("seconds is faulty")
     return [*seen, visit.at.second]
 
 
@@ -76,8 +73,6 @@ def recent(items: Recent, number: int) -> Recent:
     return items
 
 
-if os.environ.get("MEMBERS_CARDS"):
-
-    @app.table(numbers, init=lambda: Wallet("card"))
-    def wallets(wallet: Wallet, number: int) -> Wallet:
-        return Wallet(f"{wallet.card} {number}")
+@app.table(numbers, init=lambda: Wallet("card"))
+def wallets(wallet: Wallet, number: int) -> Wallet:
+    return Wallet(f"{wallet.card} {number}")

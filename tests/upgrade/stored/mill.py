@@ -35,16 +35,17 @@ def parity(amount: int) -> str:
     return "odd" if amount % 2 else "even"
 
 
-app = fl.App("mill", partitions=2)
+NAME = os.environ["MILL"]
+app = fl.App(NAME, partitions=2)
 payments, orders, sales, scores, deliveries = (
-    app.topic(name, key=str, value=int)
+    app.topic(f"{NAME}-{name}", key=str, value=int)
     for name in ("payments", "orders", "sales", "scores", "deliveries")
 )
 orders.count(name="order-counts")
 sales.count(name="sale-counts")
 points = app.table(scores, name="points")(add)
 stock = app.table(deliveries, name="stock")(add)
-stock.to(fl.io.sql(f"sqlite:///{os.environ['MILL_DATABASE']}", table="stock"), name="stock-sql")
+stock.to(fl.io.sql("sqlite:///mill.db", table="stock"), name="stock-sql")
 
 if not IS_NEW:
 
@@ -66,7 +67,7 @@ else:
     app.table(sales.by(parity, name="by-parity"), name="sold", backfill=True)(add)
     points.group_by(parity, name="by-points").count(name="players", backfill=True)
 
-    @app.source("visits", history=True)
+    @app.source(f"{NAME}-visits", history=True)
     def visits(position: int | None) -> Iterator[tuple[fl.Rec[str, int], int]]:
         for number, (key, second) in list(enumerate(VISITS, 1))[position or 0 :]:
             while STALL == "middle" and number > 3:
@@ -74,7 +75,8 @@ else:
             yield fl.rec(second, key=key, timestamp=START_MS + second * 1000), number
 
     by_second = visits.by(parity, name="by-second")
-    app.table(by_second, name="closed", window=fl.tumbling("10s"), emit="close")(add).to("closed")
+    closed = app.table(by_second, name="closed", window=fl.tumbling("10s"), emit="close")(add)
+    closed.to(f"{NAME}-closed")
 
 
 def stall_in_0_2_0() -> None:

@@ -1,30 +1,20 @@
 """An aggregate with async steps behind its events, in the API of 0.5.0.
 
-The steps list their calls in the file `calls` of the folder PAYMENTS_SERVICE, and other files there
-steer them:
+The steps list their calls in the file `calls`, and other files steer them:
 
-    away    calls for an item that begins with "slow" are put off, or hang with PAYMENTS_HANGS
+    away    calls for an item that begins with "slow" are put off
     fault   `mail` fails for the item "bad"
     crash   the step that it names kills its worker in the call for the item "last"
-    due     the timers of `charge` report, and end. They exist only with PAYMENTS_TIMERS.
-
-As a program, it prints a key's history, and then a row of `charged` for each line of its input:
-payments.py BOOTSTRAP KEY
+    due     the timers of `charge` report, and end.
 """
 
 import asyncio
-import json
 import os
 import signal
-import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 import flowlog as fl
-
-SERVICE = Path(os.environ.get("PAYMENTS_SERVICE", "."))
-HAS_TIMERS = bool(os.environ.get("PAYMENTS_TIMERS"))
-HANGS = bool(os.environ.get("PAYMENTS_HANGS"))
 
 
 @dataclass
@@ -69,48 +59,45 @@ bought = orders.events.filter(is_bought)
 
 
 def note_call(step: str, item: str, ctx: fl.Ctx) -> None:
-    with (SERVICE / "calls").open("a") as calls:
+    with Path("calls").open("a") as calls:
         print(step, item, ctx.id, file=calls)
-    if item == "last" and (crash := SERVICE / "crash").exists() and crash.read_text() == step:
+    if item == "last" and (crash := Path("crash")).exists() and crash.read_text() == step:
         os.kill(os.getpid(), signal.SIGKILL)
-    if (step, item) == ("mail", "bad") and (SERVICE / "fault").exists():
+    if (step, item) == ("mail", "bad") and Path("fault").exists():
         raise ValueError("no such address")
 
 
 async def call(step: str, item: str, ctx: fl.Ctx) -> None:
     note_call(step, item, ctx)
-    while item.startswith("slow") and await asyncio.to_thread((SERVICE / "away").exists):
-        if not HANGS:
-            raise fl.RetryLaterError("the service is away", after_s=0.2)
-        await asyncio.sleep(0.05)
+    if item.startswith("slow") and await asyncio.to_thread(Path("away").exists):
+        raise fl.RetryLaterError("the service is away", after_s=0.2)
 
 
 @app.stream(bought)
 async def charge(event: Opened | Bought, count: fl.State[int], ctx: fl.Ctx) -> str:
     await call("charge", event.item, ctx)
     count.value = (count.value or 0) + 1
-    if HAS_TIMERS and event.item == "lease":
+    if event.item == "lease":
         ctx.timer("event", after="1s", every="1s")
         ctx.timer("wall", after="1s", every="1s")
     return f"{count.value} {event.item}"
 
 
 def report_if_due(timer: str, count: fl.State[int], ctx: fl.Ctx) -> str | None:
-    if not (SERVICE / "due").exists():
+    if not Path("due").exists():
         return None
     ctx.cancel_timer(timer)
     return f"{count.value} {timer} timer"
 
 
-if HAS_TIMERS:
+@charge.on_timer("event")
+def event_timer(count: fl.State[int], ctx: fl.Ctx) -> str | None:
+    return report_if_due("event", count, ctx)
 
-    @charge.on_timer("event")
-    def event_timer(count: fl.State[int], ctx: fl.Ctx) -> str | None:
-        return report_if_due("event", count, ctx)
 
-    @charge.on_timer("wall", wall_clock=True)
-    def wall_timer(count: fl.State[int], ctx: fl.Ctx) -> str | None:
-        return report_if_due("wall", count, ctx)
+@charge.on_timer("wall", wall_clock=True)
+def wall_timer(count: fl.State[int], ctx: fl.Ctx) -> str | None:
+    return report_if_due("wall", count, ctx)
 
 
 @app.table(charge)
@@ -135,11 +122,3 @@ async def ship(event: Opened | Bought, is_shipped: fl.State[bool], ctx: fl.Ctx) 
     await call("ship", event.item, ctx)
     is_shipped.value = True
     return event.item
-
-
-if __name__ == "__main__":
-    with app.connect(sys.argv[1]) as client:
-        history = client.history(orders, sys.argv[2])
-        print(json.dumps([[entry.version, repr(entry.event)] for entry in history]), flush=True)
-        for key in sys.stdin:
-            print(json.dumps(client.get(charged, key.strip(), wait="60s")), flush=True)

@@ -27,3 +27,6 @@ QUERIES = {
 views = {name: app.view(name, query) for name, query in QUERIES.items()}
 for name, view in views.items():
     view.to(f"out-{name}")
+
+if os.environ.get("HOLDS"):
+    import holding  # noqa: F401

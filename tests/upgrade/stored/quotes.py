@@ -1,4 +1,5 @@
 """An app with calls on a topic and behind state. While the file `away` exists, the second does not end.
+It makes the file `offering` for each total after the first.
 
 QUOTES_CHATS adds steps that need 0.5.0. They list their calls in the file `calls`, and the calls for
 a text that begins with "slow" do not end while `away` exists.
@@ -6,6 +7,7 @@ a text that begins with "slow" do not end while `away` exists.
 
 import asyncio
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import flowlog as fl
@@ -31,8 +33,10 @@ def summed(amount: int, total: fl.State[int]) -> int:
     return total.value
 
 
-@app.stream(summed, to="offers")
+@app.stream(summed, to="quoted")
 async def offered(total: int) -> int:
+    if total > 2:
+        await asyncio.to_thread(Path("offering").touch)
     await wait_for_service()
     return total
 
@@ -56,6 +60,18 @@ if os.environ.get("QUOTES_CHATS"):
         await call("search", text, ctx)
         ctx.send(audit, text, key=ctx.key, headers=[("by", b"search")])
         return fl.rec(text.upper(), key=f"for-{ctx.key}", headers=[("by", b"search")])
+
+    @app.stream(app.topic("lines", key=str, value=str))
+    def words(line: str) -> Iterator[str]:
+        yield from line.split()
+
+    @app.stream(words, to="spelled", on_error=fl.dlq())
+    async def spell(word: str, ctx: fl.Ctx) -> str:
+        """Its waiting records share their source record, which a dead letter needs."""
+        await call("spell", word, ctx)
+        if word == "slow-bad":
+            raise ValueError("no such word")
+        return word.upper()
 
     @app.table(app.topic("notes", key=str, value=str))
     def last_note(last: str, text: str) -> str:

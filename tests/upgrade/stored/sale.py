@@ -19,5 +19,4 @@ app.table("prices", key=str, value=Item)
 app.view("halves", BY_HALF)
 app.view("total", f"select sum({HALF}) as total, max({HALF}) as most from prices")
 if os.environ.get("SALE_ADDS_VIEW"):
-    plan = {"partitioned": True} if os.environ.get("SALE_PARTITIONED") else {}
-    app.view("added", BY_HALF, backfill=True, **plan)
+    app.view("added", BY_HALF, backfill=True)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
+from pathlib import Path
 from typing import NewType
 from uuid import UUID
 
@@ -38,7 +39,7 @@ class Basket:
     count: int = 0
 
 
-app = fl.App(NAME, partitions=3)
+app = fl.App(NAME, partitions=2)
 sales = app.topic(f"{NAME}-sales", value=Sale, partitions=1)
 spread = app.topic(f"{NAME}-spread", value=Sale)
 
@@ -68,7 +69,7 @@ KEYS = {
     "model": (Region, lambda sale: Region(zip_code=sale.buyer)),
 }
 for name, (key, by) in KEYS.items():
-    app.table(sales, by=by, key=key, name=f"by-{name}", partitions=3)(add).to(out(name))
+    app.table(sales, by=by, key=key, name=f"by-{name}", partitions=2)(add).to(out(name))
 
 
 @app.stream(sales)
@@ -88,7 +89,7 @@ baskets.to(out("baskets", Basket))
 
 TEN = fl.tumbling("10s")
 app.table(spread, window=TEN, emit="close", name="closed")(add).to(out("closed"))
-app.table(sales, by=buyer_id, key=UUID, window=TEN, emit="close", name="closed-by", partitions=3)(
+app.table(sales, by=buyer_id, key=UUID, window=TEN, emit="close", name="closed-by", partitions=2)(
     add
 ).to(out("closed-by"))
 
@@ -97,6 +98,14 @@ users.to(out("users", str))
 
 initials = users.by(lambda user: None if user == "Cy" else user[0], key=str, name="initial")
 initials.count(name="initials").to(out("initials"))
+
+
+@app.stream(sales, to=out("checked"), on_error=fl.dlq())
+def checked(sale: Sale) -> int:
+    if sale.buyer == 5 and Path("broken").exists():
+        raise ValueError("no such buyer")
+    return sale.cents
+
 
 if os.environ.get("SHOP_JOINS"):  # What the second release adds.
 
@@ -137,12 +146,3 @@ if fault := os.environ.get("SHOP_FAULT"):  # For the first release: records wait
     Task.process = process_inputs
     if fault == "crash":
         Committer._commit_offsets = die_before_commit
-
-if removed := os.environ.get("SHOP_WITHOUT"):  # For the working tree: a migration does nothing.
-    from importlib import import_module
-    from pathlib import Path
-
-    package = Path(fl.__file__).parent
-    [file] = (one for one in package.rglob("*.py") if f"def {removed}(" in one.read_text())
-    module = import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
-    getattr(module, removed).__code__ = (lambda *_, **__: None).__code__  # for all its importers
