@@ -55,7 +55,7 @@ def upgrade(deployment):
         guide.says("Then restart each `flowlog console` with the new release.")
         deployment.restart_console()
         checks.check_orders(deployment)
-        guide.says("then the brokers, then the workers.")
+        guide.says("Stop all workers of the app.")
         deployment.restart_worker()
 
 

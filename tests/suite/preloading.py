@@ -3,7 +3,6 @@
 import gc
 import pkgutil
 import threading
-import warnings
 from contextlib import suppress
 from importlib import import_module
 
@@ -23,9 +22,7 @@ LIBRARIES = (
 def pytest_before_forks():
     for module in pkgutil.walk_packages(flowlog.__path__, "flowlog."):
         if not module.name.endswith("__main__"):
-            # A deprecated module stays out, so that it still warns in the test of that warning.
-            with warnings.catch_warnings(action="error"), suppress(DeprecationWarning):
-                import_module(module.name)
+            import_module(module.name)
     for name in LIBRARIES:
         with suppress(ModuleNotFoundError):
             import_module(name)
