@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -43,12 +44,17 @@ class StoredApp:
         return self.topology.app
 
     def log_entries(self) -> list[tuple[int, Json]]:
-        """The entries of the definition log with their timestamps, oldest first."""
+        """The entries of the definition log with their timestamps, oldest first.
+
+        Like the log's other readers, it skips a record that is no entry.
+        """
         parts = self.admin.partitions([f"{self.name}-flowlog-definition-changelog"])
-        return [
-            (record.timestamp_ms, msgspec.json.decode(record.value or b"{}"))
-            for record in read_records(self.admin, self.admin.offset_ranges(parts))
-        ]
+        entries = []
+        for record in read_records(self.admin, self.admin.offset_ranges(parts)):
+            with suppress(msgspec.DecodeError):
+                entry = msgspec.json.decode(record.value or b"", type=Json)
+                entries.append((record.timestamp_ms, entry))
+        return entries
 
     def last_definition(self) -> Json:
         """The definition of the last worker to start; empty if there is none."""

@@ -240,7 +240,7 @@ def test_a_definition_of_a_later_release_is_refused_and_other_records_are_skippe
     assert read_definitions(admin_of(shop.cluster), shop.name) == ()
     assert "ignored offset 0 of" in caplog.text
     with RecordWriter(shop.cluster, definition_topic(shop.name)) as writer:
-        writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"4"),)))
+        writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"%d" % (FORMAT + 1)),)))
     assert shop.refusal().code == "NEWER_FORMAT"
     assert f"{shop.name}-seen-changelog" not in shop.cluster.topic_names()
 
@@ -285,8 +285,8 @@ def test_a_version_log_of_a_later_release_is_refused(shop):
     versions = VersionLog(admin_of(shop.cluster), shop.name)
     assert versions.propose(versions.versions.then())
     with RecordWriter(shop.cluster, versions.part.topic) as writer:
-        writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"4"),)))
-    with pytest.raises(FlowlogError, match="has format 4"):
+        writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"%d" % (FORMAT + 1)),)))
+    with pytest.raises(FlowlogError, match=f"has format {FORMAT + 1}"):
         versions.refresh()
 
 

@@ -22,6 +22,7 @@ from flowlog.streams.control.startup.starting import check_start
 from flowlog.streams.formats import FORMAT
 from flowlog.streams.ports import Committed
 from flowlog.streams.stored.versions import Versions
+from flowlog.streams.topology.graph.names import definition_topic
 from flowlog.streams.transports.memory.cluster import Producer
 from flowlog.streams.transports.memory.log import Transaction
 from flowlog.streams.transports.memory.machine import Killed
@@ -176,6 +177,13 @@ def test_a_command_that_writes_the_log_does_not_count_as_a_migration():
     rewrite_log(admin, admin.cluster, "app", [entry | {"stale": {"hops": {"reason": "x"}}}])
     assert accept_tables(admin, "app", ["hops"]) == ["hops"]
     assert DefinitionLog(admin, "app").read().format < FORMAT
+
+
+@pytest.mark.parametrize("value", [b"?", b"[]", None])
+def test_a_record_of_another_program_in_the_log_does_not_hold_the_migration_up(value):
+    admin = stored_by(as_of_0_5_0)
+    admin.write(definition_topic("app"), None, value=value)
+    assert not check_start(admin, shop().topology()).awaits_migration
 
 
 def test_a_transaction_that_may_still_commit_holds_the_migration_up():
