@@ -104,6 +104,7 @@ def test_the_first_and_the_further_cases_are_the_turn(tmp_path):
 
 
 def test_a_kill_has_a_first_case_that_changes_with_the_turn_and_stored_data_runs_whole(tmp_path):
+    """Only a matrix of stored data takes turns, as a kill does."""
     files = {"test_it": f"{CASES}{KILL}", "test_stored_data": CASES}
     kills = set()
     for turn in range(CASE_TURNS):
@@ -112,7 +113,7 @@ def test_a_kill_has_a_first_case_that_changes_with_the_turn_and_stored_data_runs
         assert kill.startswith("test_a_kill")
         kills.add(kill)
         assert passed_cases(done, "test_seeds") == set("012345678")
-        assert len(passed_cases(done, "test_matrix")) == 18
+        assert len(passed_cases(done, "test_matrix")) == 1
     assert len(kills) > 1
 
 

@@ -9,7 +9,7 @@ turn `release`. So put the smallest case first.
 
 Each function that is not `slow` has a first case in each of its suites. The turn's other cases
 are its further cases. `--cases` runs either part. If the function is marked `always`, the turn
-chooses its first case. Of stored data, all cases are first cases.
+chooses its first case. Of stored data, all cases are first cases, unless they are a `matrix`.
 
 After `--deadline`, no file and no further case starts. Each turn then begins with other files, so
 all files get their turn on a machine of any speed. CI runs the first cases of `always` without one.
@@ -94,7 +94,7 @@ def is_slow(item):
 
 
 def is_stored_data(item):
-    return matches(function_of(item), STORED_DATA)
+    return matches(function_of(item), STORED_DATA) and not item.get_closest_marker("matrix")
 
 
 def takes_turns(item):

@@ -19,7 +19,7 @@ def project(archive):
 
 @pytest.mark.parametrize("command", ["run", pytest.param("dev", marks=pytest.mark.slow)])
 @archives(FIFTH, SIXTH)
-def test_views_stay_partitioned_until_they_are_recomputed(project, command):
+def test_views_stay_partitioned_until_they_are_recomputed(archive, project, command):
     def run_and_count_partitions(*flags):
         if command == "run":
             project.run(*flags)
@@ -30,7 +30,8 @@ def test_views_stay_partitioned_until_they_are_recomputed(project, command):
         stores = {store["name"]: store for store in project.flowlog("state", "stores")}
         return stores["balances"]["partition_count"]
 
-    assert project.rows("balances") == project.expected_balances()
+    if archive.is_since(SIXTH):  # An earlier folder gets its tables' description in its next run.
+        assert project.rows("balances") == project.expected_balances()
     project.add("cy")
     assert run_and_count_partitions("--keep-state") == 2  # Else a new release recomputes.
     project.add("ada", 30)  # A corrected file is a reason to recompute.

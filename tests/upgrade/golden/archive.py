@@ -14,7 +14,7 @@ from tests.upgrade.releases import EIGHTH, FIRST, LAST, RELEASES, SEVENTH
 
 FOLDER = Path(__file__).with_name("archives")
 PROGRAMS = Path(__file__).parents[1] / "stored"
-LEFT_OUT = "code", "logs", "__pycache__", "LOG", "LOG.old.*"
+LEFT_OUT = "flowlog-golden-*/code", "logs", "__pycache__", "LOG", "LOG.old.*"
 """The copy of the programs, and the logs of workers and of RocksDB."""
 COMPRESSION = {
     CompressionParameter.compression_level: 19,

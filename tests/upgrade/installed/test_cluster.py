@@ -81,6 +81,8 @@ def test_a_cluster_of_three_is_upgraded_while_it_takes_records(tmp_path):
                 node_of(TREE, node).start()
                 wait_until(is_in_sync, "all replicas in sync", deadline_s=WAIT_S)
                 wait_for_writes()
+        # librdkafka's admin client would wait for the coordinator that it knew before the restarts.
+        client = PlainClient({"bootstrap.servers": bootstrap})
         records = client.read("log")
         for partition in range(PARTITIONS):
             assert [int(x.value()) for x in records if x.partition() == partition] == written

@@ -124,6 +124,7 @@ if RELEASE >= 5:
     TABLES["newest"] = guests.to_table(name="newest", by_time=True)
 
 if RELEASE >= 6:
+    TABLES["balances"] = purses.states
     TABLES["open"] = TABLES["updated"].top(2).to_table(name="open")
     # So many names make the commits of their task too long for plain JSON.
     for number in range(19):

@@ -1,11 +1,12 @@
 """Async calls in flight, and the records, results and timers that wait for them: `stored/quotes.py`."""
 
 import json
+import sys
 from collections import Counter, defaultdict
 from itertools import accumulate
 
 from tests.upgrade.golden.story import START_MS, Story, texts
-from tests.upgrade.releases import SECOND, SEVENTH
+from tests.upgrade.releases import EIGHTH, SECOND, SEVENTH
 
 HOUR_MS = 3_600_000
 INPUTS = "amounts", "searches", "notes", "messages", "lines"
@@ -87,10 +88,15 @@ class Quotes(Story):
         counts = Counter(self.calls())
         released = json.loads((self.folder / "released-calls.json").read_text())
         for call in released:  # Only the unfinished ones are made again, with their ids.
-            assert counts[call] == (2 if " slow" in call else 1), counts
+            assert counts[call] == 1 + (" slow" in call or self.has_other_code(call)), counts
         later = sorted(call.rpartition(" ")[0] for call in counts.keys() - released)
         chats = ["chat ada bye", "chat ada end", "chat cy end", "chat dan hi"]
         assert later == [*chats, "spell ada b", "spell ada slow-bad"]
+
+    def has_other_code(self, call):
+        """A result that was stored ahead of its record is kept only for the same bytecode."""
+        python = (3, 14) if self.archive.last == EIGHTH else (3, 11)
+        return call.startswith("search bob") and sys.version_info[:2] != python
 
     def say(self, topic, *, hour=0, **by_key):
         self.send((topic, key, text, START_MS + hour * HOUR_MS) for key, text in by_key.items())
