@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from functools import cached_property
 
 from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError
 from flowlog.client.topics import topic_ids
 from flowlog.errors import ConfigError
 from flowlog.streams.control.logs.stored_views import with_stored_plans
@@ -34,6 +35,8 @@ class QueryClient:
         self._code = topology
         self._counts: dict[int, Mapping[int, int]] = {}
         """By the number of the app's placement, how many tasks each sub-topology has."""
+        self._topic_ids: Mapping[str, str] = {}
+        self._ids_known_s: float | None = None
 
     @cached_property
     def topology(self) -> Topology:
@@ -74,6 +77,14 @@ class QueryClient:
         return self._counts[number][sub_topology.number]
 
     def topic_id(self, topic: str) -> str:
+        """The ids are fetched again after the owners, because a reset replaces some topics."""
+        if (known_s := self.owners.known_s) != self._ids_known_s:
+            try:
+                self._topic_ids = topic_ids(self._cluster, self.topology.source_topics())
+            except ClientError:
+                if self._ids_known_s is None:
+                    raise
+            self._ids_known_s = known_s
         return self._topic_ids.get(topic, "")
 
     def now_ms(self) -> int:
@@ -87,7 +98,3 @@ class QueryClient:
             route = routed_topic(self.topology.app, topic)
             counts[topic] = len(self._cluster.partitions_of(route if route in listed else topic))
         return counts
-
-    @cached_property
-    def _topic_ids(self) -> Mapping[str, str]:
-        return topic_ids(self._cluster, self.topology.source_topics())

@@ -29,12 +29,14 @@ class Owners:
         """The error from the last refresh, if it failed."""
         self.placement_number = 0
         """As of the last refresh; it grows when the app is repartitioned."""
+        self.known_s = -inf
+        """When the last refresh that has succeeded began."""
         self._admin = admin
         self._group = group
         self._topology = topology
         self._lock = threading.Lock()
         self._positions: dict[TaskId, TaskPosition] = {}
-        self._refreshed_s = self._known_s = self._committed_s = -inf
+        self._refreshed_s = self._committed_s = -inf
 
     @property
     def bootstrap(self) -> str:
@@ -70,9 +72,9 @@ class Owners:
         now_s = time.monotonic()
         if now_s - self._committed_s < LEASE_S:
             return True
-        if may_ask and now_s - self._known_s >= LEASE_S:
+        if may_ask and now_s - self.known_s >= LEASE_S:
             self.refresh()
-        if now_s - self._known_s >= LEASE_S:
+        if now_s - self.known_s >= LEASE_S:
             return None
         last = self._positions.get(task_id)
         return last is None or last.member == member or last.commit_number <= commit_number
@@ -85,7 +87,7 @@ class Owners:
                 return
             try:
                 self._positions = self._find()
-                self._known_s = started_s
+                self.known_s = started_s
                 self.problem = ""
             except FlowlogError as error:
                 self.problem = str(error)
