@@ -17,7 +17,8 @@ from flowlog.streams.control.checks.stale_tables import logged_stale
 from flowlog.streams.control.commands.accept import accept_tables
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.logs.app_logs import DefinitionLog, VersionLog, unnoted_until_ms
-from flowlog.streams.control.planning.change_plan import doubts
+from flowlog.streams.control.planning.change_plan import doubts, plan_change
+from flowlog.streams.control.planning.rebuild_input import InputFacts
 from flowlog.streams.control.startup.starting import check_start
 from flowlog.streams.formats import FORMAT
 from flowlog.streams.ports import Committed
@@ -257,6 +258,23 @@ def test_commands_that_write_commits_refuse_an_app_that_is_not_migrated(command)
     with pytest.raises(FlowlogError) as caught:
         command(admin)
     assert caught.value.code == "NOT_MIGRATED"
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_the_plan_of_a_rebuild_asks_for_the_migration_first(version):
+    def counting(size, **options):
+        app = fl.App("app", partitions=2, **options)
+        app.topic("in", value=int).count(name="counts", window=fl.tumbling(size))
+        return app
+
+    def plan():
+        edited = counting("2m", version=version).topology()
+        return plan_change(edited, admin.inventory(live), InputFacts({}, {}, {}))
+
+    admin, live = stored_by(as_of_0_5_0, counting("1m")), counting("1m").topology()
+    assert (plan().command, "not migrated" in plan().findings[-1].message) == ("", True)
+    check_start(admin, live)
+    assert plan().command.startswith("flowlog app rebuild")
 
 
 @pytest.mark.thorough

@@ -404,6 +404,7 @@ def open_transport(settings: ClientSettings, choice: Choice) -> DirectTransport 
 
 def _log_restart(app: str, error: ClientError) -> None:
     if error.code == OLD_WORKERS_RUN:
-        log.warning("%s, so this worker waits. Hint: %s", error, error.hint, extra=RARELY)
+        advice = f"Hint: {error.hint}. Try: {error.try_command}"
+        log.warning("%s, so this worker waits (%s). %s", error, error.code, advice, extra=RARELY)
     else:
         log.warning("%s: %s; starting again", app, error)

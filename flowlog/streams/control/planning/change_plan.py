@@ -22,6 +22,7 @@ from flowlog.streams.control.checks.state_changes import misread_inputs
 from flowlog.streams.control.resources.findings import ChangeFinding, needs_recompute
 from flowlog.streams.control.resources.inventory import Inventory, kind_of
 from flowlog.streams.errors import StateError
+from flowlog.streams.migration_errors import not_migrated
 from flowlog.streams.refusals import RESET, UNDO, rebuild_command, rebuild_hint
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.versions import Versions
@@ -133,7 +134,7 @@ def plan_change(
     route = _route(topology, live, change_findings)
     parts = planned_parts(topology, live, change_findings, route.kept, route.way)
     flawed = _flawed_views(topology, live, change_findings, route, code) if code else []
-    blocked = _blocking_letter(topology, live, route, open_letters)
+    blocked = _rebuild_refusal(topology, live, route, open_letters)
     if is_raised:  # A rebuild has its own checks, and leaves the live version's state alone.
         route = replace(route, obstacle=route.obstacle or next(iter(refusals), blocked))
         hint = _raised_hint(route, change_findings, gaining_views(topology, code) if code else ())
@@ -338,10 +339,13 @@ def _check_same_times(topology: Topology, live: Inventory) -> None:
             )
 
 
-def _blocking_letter(
+def _rebuild_refusal(
     topology: Topology, live: Inventory, route: ChangeRoute, letters: Sequence[Letter]
 ) -> FlowlogError | None:
+    """Why the rebuild has to wait: for the app's migration, or for a dead letter."""
     if route.way == "rebuild":
+        if live.awaits_migration:
+            return not_migrated(live.app)
         try:
             checked_carrier(topology, live, route.kept, letters)
         except FlowlogError as error:
