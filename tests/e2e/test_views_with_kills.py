@@ -143,6 +143,7 @@ total = app.view("total", "select coalesce(sum(balance), 0) as total from balanc
 balances.to(fl.io.sql("URL", table="balances"))
 '''
 TRANSFERS_PER_S = 200
+TRANSFERS_AT_ONCE = 8
 ANSWERS_PER_ROUND = 15
 
 
@@ -153,13 +154,14 @@ def steady_transfers(address):
 
     def send():
         with producing(address) as producer:
-            while not is_over.wait(1 / TRANSFERS_PER_S):
-                payer, payee = random.sample("abcdefghij", 2)
-                cents = random.randrange(1, 1_000_000)
-                transfer = {"payer": payer, "payee": payee, "cents": cents}
-                producer.produce("transfers", msgspec.json.encode(transfer), str(cents))
-                producer.poll(0)
-                balances.update({payer: -cents, payee: cents})
+            while not is_over.wait(TRANSFERS_AT_ONCE / TRANSFERS_PER_S):
+                for _ in range(TRANSFERS_AT_ONCE):
+                    payer, payee = random.sample("abcdefghij", 2)
+                    cents = random.randrange(1, 1_000_000)
+                    transfer = {"payer": payer, "payee": payee, "cents": cents}
+                    producer.produce("transfers", msgspec.json.encode(transfer), str(cents))
+                    balances.update({payer: -cents, payee: cents})
+                producer.flush(DEADLINE_S)  # On a busy machine, the broker must not fall behind.
 
     with ThreadPoolExecutor(1) as pool:
         sending = pool.submit(send)

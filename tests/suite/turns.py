@@ -8,17 +8,20 @@ A function that has only `slow` cases runs its first case, in one of `SLOW_TURNS
 turn `release`. So put the smallest case first.
 
 Each function that is not `slow` has a first case in each of its suites. The turn's other cases
-are its further cases. `--cases` runs either part. If the function is marked `always`, the turn
-chooses its first case. Of stored data, all cases are first cases, unless they are a `matrix`.
+are its further cases. `--cases` runs either part. A function that counts as `always` has only one
+first case, which the turn chooses. Of stored data, all cases are first cases, unless they are a `matrix`.
 
 After `--deadline`, no file and no further case starts. Each turn then begins with other files, so
 all files get their turn on a machine of any speed. CI runs the first cases of `always` without one.
 """
 
 import math
+import os
+import re
 import time
 from collections import Counter, defaultdict
 from fnmatch import fnmatchcase
+from functools import cache
 from hashlib import sha256
 
 import pytest
@@ -45,7 +48,7 @@ SIMULATIONS = (
     "*::test_a_seed_that_once_failed_passes",
 )
 ALWAYS = STORED_DATA + KILLS + SIMULATIONS
-"""The functions that count as marked `always`."""
+"""The functions that get the mark `always`."""
 
 ONLY_IN_A_RELEASE = "tests/e2e/test_mixed_cluster.py::*", "*::test_superset_*"
 """Slow functions that get no numbered turn, because no script installs what they need."""
@@ -72,9 +75,22 @@ def pytest_configure(config):
     config.pluginmanager.register(Turn(option.turn, option.cases, option.deadline))
 
 
+def pytest_ignore_collect(collection_path, config):
+    """Importing the other files would take minutes."""
+    if collection_path.match("test_*.py") and config.option.markexpr.endswith(" and always"):
+        return not names_an_always_test(config.rootpath, collection_path) or None
+    return None
+
+
 def pytest_itemcollected(item):
-    if matches(function_of(item), ALWAYS):
+    if matches(function_of(item), ALWAYS) and names_an_always_test(item.config.rootpath, item.path):
         item.add_marker(pytest.mark.always)
+
+
+@cache
+def names_an_always_test(root, path):
+    file = os.path.relpath(path, root)
+    return any(matches(f"{file}::{x}", ALWAYS) for x in re.findall(r"\btest_\w+", path.read_text()))
 
 
 def function_of(item):
@@ -106,11 +122,14 @@ def takes_turns(item):
     return any(axis[:1] == ("seed",) and isinstance(axis[-1], range) for axis in axes)
 
 
+def suites_of(case):
+    return frozenset(marker.name for marker in case.iter_markers()) & SUITE_MARKERS
+
+
 def by_suite(cases):
     suites = defaultdict(list)
     for case in cases:
-        markers = frozenset(marker.name for marker in case.iter_markers())
-        suites[markers & SUITE_MARKERS].append(case)
+        suites[suites_of(case)].append(case)
     return suites.values()
 
 
@@ -190,7 +209,7 @@ class Turn:
             reasons.update(self.slow_cases_left_out(cases))
             for suite_cases in by_suite(case for case in cases if not is_slow(case)):
                 reasons.update(self.other_cases_left_out(suite_cases))
-                self.first_cases.update(self.first([c for c in suite_cases if c not in reasons]))
+            self.first_cases.update(self.first([case for case in cases if case not in reasons]))
         left_out = [item for item in items if item in reasons or not self.is_in_part(item)]
         for item in left_out:
             if item in reasons and self.is_in_part(item):
@@ -199,12 +218,14 @@ class Turn:
         items[:] = [item for item in items if item not in reasons and self.is_in_part(item)]
 
     def first(self, cases):
-        """Of the cases that a function has in this turn and in one suite, the first ones."""
-        if is_stored_data(cases[0]):
+        """Of the cases that a function has in this turn, the first ones."""
+        cases = [case for case in cases if not is_slow(case)]
+        if not cases or is_stored_data(cases[0]):
             return cases
-        if cases[0].get_closest_marker("always"):
-            return [min(cases, key=lambda case: stable_hash(f"{self.name} {case.nodeid}"))]
-        return cases[:1]
+        if not cases[0].get_closest_marker("always"):
+            return [suite_cases[0] for suite_cases in by_suite(cases)]
+        costly = [case for case in cases if suites_of(case)] or cases  # The quick ones run anyway.
+        return [min(costly, key=lambda case: stable_hash(f"{self.name} {case.nodeid}"))]
 
     def is_in_part(self, item):
         return self.part in (None, "first" if item in self.first_cases else "further")

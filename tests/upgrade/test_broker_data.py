@@ -29,6 +29,7 @@ def test_a_recovery_point_is_used_after_a_kill(archive):
         assert Topics(site).recovery_points()  # A broker removes one that it cannot use.
 
 
+@pytest.mark.matrix
 @archives(THIRD, with_not_begun=True)
 def test_apps_go_on_with_the_rights_that_the_release_has_granted(archive):
     with archive.unpacked("secured") as home, (site := SecuredSite(archive, home)).broker():

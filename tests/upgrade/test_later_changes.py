@@ -9,13 +9,10 @@ from itertools import product
 import pytest
 
 from tests.upgrade.golden.apps import stories, unpacked_apps
-from tests.upgrade.golden.archive import ARCHIVES, archives
+from tests.upgrade.golden.archive import archives
 from tests.upgrade.golden.site import for_each
 from tests.upgrade.golden.stories.books import GATHER_TOPIC
-from tests.upgrade.releases import FOURTH, SECOND, SEVENTH, WAIT_S
-
-IN_EACH_RUN = SECOND, SEVENTH
-"""The first has its definitions in its commits, and the second has calls with ids of the earlier kind."""
+from tests.upgrade.releases import FOURTH, SECOND, WAIT_S
 
 
 def reset(app):
@@ -146,17 +143,9 @@ def change(archive, way):
         for_each(apps, lambda app: CHANGES[way][app.name](app))
 
 
-@pytest.mark.parametrize(
-    "archive",
-    [
-        pytest.param(
-            one, marks=pytest.mark.thorough if str(one) in IN_EACH_RUN else pytest.mark.slow
-        )
-        for one in ARCHIVES
-        if one.is_since(SECOND)
-    ],
-    ids=str,
-)
+@pytest.mark.thorough
+@pytest.mark.matrix
+@archives(SECOND, with_not_begun=True)
 def test_refusals_resets_and_rollbacks(archive):
     change(archive, "reset")
 

@@ -71,6 +71,7 @@ def test_the_same_row_is_stored_as_the_release_stored_it(
 
 
 @pytest.mark.servers
+@pytest.mark.matrix
 @archives(THIRD, with_not_begun=True)
 def test_sinks_go_on_in_a_loaded_dump_and_sources_after_a_resync(archive):
     with archive.unpacked("postgres") as home, loaded_dump(home) as database:

@@ -389,7 +389,8 @@ class BehaviourApp(SlowCallsApp):
         def deposited(balance: int, event: Deposited) -> int:
             return add_in_order(balance, event.amount)
 
-        self.end_branch(self.made(name, accounts.events, promise), Deposited)
+        events = accounts.events_of(Deposited) if self.seed % 2 else accounts.events
+        self.end_branch(self.made(name, events, promise), Deposited)
         if self.random.random() < 0.5:
             states = self.name("states", self.made(name, None, promise))
             self.query_rows(states, accounts.states)
