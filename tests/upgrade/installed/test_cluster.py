@@ -58,6 +58,12 @@ def test_a_cluster_of_three_is_upgraded_while_it_takes_records(tmp_path):
         topics = client.admin.list_topics(timeout=WAIT_S).topics.values()
         return all(len(part.isrs) == 3 for one in topics for part in one.partitions.values())
 
+    def try_commit():
+        """The client does not raise a partition's error, such as that of a coordinator that still loads."""
+        offsets = ConsumerGroupTopicPartitions("readers", [TopicPartition("log", 0, 1, "note")])
+        answer = client.admin.alter_consumer_group_offsets([offsets])["readers"].result(WAIT_S)
+        return [part.error for part in answer.topic_partitions] == [None]
+
     def wait_for_writes():
         count = len(written) + 3
         wait_until(lambda: len(written) >= count, "written more", deadline_s=WAIT_S)
@@ -71,8 +77,7 @@ def test_a_cluster_of_three_is_upgraded_while_it_takes_records(tmp_path):
         client.admin.create_topics([topic])["log"].result(WAIT_S)
         with writing(client) as written:
             wait_for_writes()
-            offsets = ConsumerGroupTopicPartitions("readers", [TopicPartition("log", 0, 1, "note")])
-            client.admin.alter_consumer_group_offsets([offsets])["readers"].result(WAIT_S)
+            wait_until(try_commit, "committed", deadline_s=WAIT_S)
             for node in ports:
                 assert brokers[node].stop() == 0
                 wait_for_writes()
