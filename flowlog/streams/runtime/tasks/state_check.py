@@ -212,8 +212,8 @@ class StateCheck:
         if known_id(position.changelog_id) != changelog_id or is_of_other_cluster:
             if position != StorePosition():
                 log.warning(
-                    "table %s, partition %d: the local state is not known to come from its"
-                    " changelog; restoring it from scratch",
+                    "table %s, partition %d: the local state belongs to another cluster, or to a"
+                    " deleted or unknown changelog; restoring it from scratch",
                     node.name,
                     partition,
                 )
