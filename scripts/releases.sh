@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Install one released commit, unless it is there, and print its folder: scripts/releases.sh COMMIT
 # It needs .venv-test, and the git history: a shallow clone lacks the releases.
-# FLOWLOG_RELEASE_PYTHON names another Python than that of .python-version, or is `oldest` for the
-# oldest that the release supports. FLOWLOG_RELEASES names another folder than .releases.
+# A release gets the oldest Python that it supports, and with that the libraries of its time.
+# FLOWLOG_RELEASES names another folder than .releases.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/conda.sh
@@ -59,8 +59,7 @@ install_release() {
 
 commit=$1
 require_commit "$commit"
-version=${FLOWLOG_RELEASE_PYTHON:-$(< .python-version)}
-[[ $version != oldest ]] || version=$(oldest_python "$commit")
+version=$(oldest_python "$commit")
 home=${FLOWLOG_RELEASES:-$PWD/.releases}/$version
 folder=$home/$commit
 install_packages >&2
