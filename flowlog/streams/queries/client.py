@@ -81,7 +81,7 @@ class QueryClient:
         if (known_s := self.owners.known_s) != self._ids_known_s:
             try:
                 self._topic_ids = topic_ids(self._cluster, self.topology.source_topics())
-            except ClientError:
+            except ClientError:  # During a reset, topics are missing. The next refresh asks again.
                 if self._ids_known_s is None:
                     raise
             self._ids_known_s = known_s
