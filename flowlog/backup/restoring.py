@@ -20,9 +20,10 @@ import anyio
 
 from flowlog.base.clock import SystemClock
 from flowlog.base.data_paths import data_path
+from flowlog.base.durable_files import sync_folder
 from flowlog.base.file_locks import try_lock, unlocking
 from flowlog.base.object_store import ObjectStore
-from flowlog.base.object_store.folder import open_private, sync_folder
+from flowlog.base.object_store.folder import open_private
 from flowlog.broker.admin.topics import INTERNAL_TOPICS, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.tiering_keys import TOPIC_ENABLE

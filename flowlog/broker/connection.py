@@ -3,8 +3,8 @@
 A request whose handler need not wait is read and handled within the callback that
 brought its last byte: no task, no queue. One that waits is finished by a task of the server, or
 by a callback if it is `Parked`. The requests behind it wait in the connection, as Kafka serves one
-request of a connection at a time. Only Produce requests go ahead while earlier ones wait for followers,
-so that the leader and its followers work at the same time.
+request of a connection at a time. Only Produce requests go ahead while earlier ones wait for the disk
+or for followers, so that the leader, its disk and its followers work at the same time.
 A small Produce request on an idle connection is appended together with those of other connections
 (`SmallProduces`); requests that follow it are treated as behind any other that waits.
 On a secured listener the connection is locked, and serves only the handshake, while its `Login` says so.
@@ -25,7 +25,7 @@ import logging
 import select
 import sys
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -41,7 +41,7 @@ from flowlog.broker.handlers.common.listener_apis import HANDSHAKE, is_served_on
 from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
 from flowlog.broker.handlers.incremental_alter_configs import is_only_for_loggers
 from flowlog.broker.request_memory import COUNTED_BYTES_MIN, PATIENCE_MS, STALLED_MS
-from flowlog.broker.small_produces import SMALL_BYTES_MAX, ProduceGroup, SmallProduces, Spawn
+from flowlog.broker.small_produces import SMALL_BYTES_MAX, ProduceGroup, SmallProduces
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
 from flowlog.records.batch import Buffer
@@ -94,6 +94,7 @@ FETCH: Final = 1
 FORWARDED: Final = frozenset({19, 20, 30, 31, 33, 37, 43, 44, 45, 46, 49, 51, 55, 57, 64, 80, 81})
 """Sent to the active controller: metadata changes, and reassignment and quorum queries."""
 
+Spawn = Callable[[Callable[[Any], Coroutine[Any, Any, None]], Any], None]
 Waiting = tuple[Api, RequestHeader, Awaitable[Any], Callable[[int, Any], Body]]
 """A request in progress, its pending response, and the function that encodes the response."""
 

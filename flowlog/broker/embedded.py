@@ -30,6 +30,8 @@ DEV_PROPERTIES: Final[Mapping[str, str]] = {
     "group.initial.rebalance.delay.ms": "0",
     "offsets.topic.num.partitions": "8",
 }
+TEMPORARY_PROPERTIES: Final[Mapping[str, str]] = {"durability": "replicated"}
+"""A folder that is deleted at the end needs no syncs."""
 ACCEPTING_TURNS: Final = 3
 
 _running: Final[set[_BrokerThread]] = set()
@@ -61,6 +63,7 @@ class Broker:
         self._data_dir = data_dir
         self._properties = {
             **DEV_PROPERTIES,
+            **(TEMPORARY_PROPERTIES if data_dir is None else {}),
             "listeners": f"PLAINTEXT://127.0.0.1:{port}",
             **(properties or {}),
             **({} if remote_storage is None else {STORE_URL: str(remote_storage)}),

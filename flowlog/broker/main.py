@@ -201,9 +201,9 @@ def _describe_replication(config: BrokerConfig) -> str:
 
 
 def _describe_durability(config: BrokerConfig) -> str:
-    if config.string("durability") == "fsync":
+    if config.syncs_writes:
         return "acknowledged once on disk, lost only with the disk"
-    return "a power cut can lose the last seconds (durability=fsync waits for the disk)"
+    return "a power cut can lose the last seconds (durability=replicated)"
 
 
 def _has_uvloop() -> bool:

@@ -183,7 +183,6 @@ class Node:
             node_id=self.node_id,
             clock=self.clock,
             min_isr=self._min_isr,
-            needs_majority=self.config.string("durability") == "fsync",
         )
 
     def open_tiering(self) -> Tiering | None:
@@ -699,7 +698,8 @@ class Node:
         """The log settings in force for a topic."""
         values = self.configs.topic_values(topic)
         if values is not self._last_values:  # Topics usually share the same values.
-            self._last_log_config = log_config(values)
+            synced = {"flush.messages": 1} if self.config.syncs_writes else {}
+            self._last_log_config = log_config({**values, **synced})
             self._last_values = values
         return self._last_log_config
 

@@ -181,6 +181,8 @@ class BrokerServer:
         self._node = node = await Node.open(self.config, self._clock, files=self._files)
         stack.callback(lambda: node.close(self._cluster.membership.epoch if self._cluster else -1))
         stack.push_async_callback(node.group_commit.close)
+        if self.config.syncs_writes:  # A killed broker has left records in the page cache.
+            await node.group_commit.flush_many(node.directory.all())
         if (tiering := node.open_tiering()) is not None:
             stack.callback(tiering.close)
         if node.quorum is None:
@@ -356,7 +358,7 @@ class BrokerServer:
 
     async def _listen(self, stack: AsyncExitStack) -> None:
         _name_the_event_loop()
-        connect = partial(self._connect, SmallProduces(self._spawn))
+        connect = partial(self._connect, SmallProduces())
         await self._listeners.open(self.config, connect, self._count_connection, self._tasks)
         stack.push_async_callback(self._stop_serving)
 

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from functools import partial
 from time import perf_counter
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import msgspec
 from kio.schema.errors import ErrorCode
@@ -35,8 +35,6 @@ from flowlog.wire.small_produce import ProduceTemplate, SmallProduce
 
 SMALL_BYTES_MAX: Final = 16 * 1024
 """The batches of a group are copied into one buffer."""
-
-Spawn = Callable[[Callable[[Any], Coroutine[Any, Any, None]], Any], None]
 
 logger = logging.getLogger(__name__)
 
@@ -75,9 +73,9 @@ class Written(msgspec.Struct):
         if self.timing is not None:
             self.timing[0].add(perf_counter() - self.timing[1], len(self.requests))
 
-    def answer_committed(self) -> None:
-        """The wait is over: only what is committed is acknowledged."""
-        error_code = produce.replication_error(self.partition, self.end_offset)
+    def answer_committed(self, acks: int) -> None:
+        """The wait is over: only what enough replicas have kept is acknowledged."""
+        error_code = produce.replication_error(self.partition, self.end_offset, acks)
         if error_code is None:
             self.acknowledge()
         else:
@@ -102,10 +100,9 @@ class Written(msgspec.Struct):
 class ProduceGroup:
     """Requests for one partition with the same version, acks and timeout; one for each sender."""
 
-    def __init__(self, template: ProduceTemplate, index: int, spawn: Spawn) -> None:
+    def __init__(self, template: ProduceTemplate, index: int) -> None:
         self._template = template
         self._index = index
-        self._spawn = spawn
         self.requests: list[tuple[Sender, SmallProduce]] = []
         self.is_appended = False
         self._wait: tuple[ParkedProduce[None], ParkedWaiter] | None = None
@@ -163,10 +160,7 @@ class ProduceGroup:
             for sender, request, _ in written.requests:
                 order = sender.context.client.batch_order
                 order.note_written(target, request.batch, partition, services.metadata)
-        if partition.waits_for_disk:
-            self._spawn(self._wait_for_disk, written)
-        else:
-            self._wait_for_followers(written)
+        self._wait_for_replicas(written)
 
     def _keep_authorized(self) -> bool:
         """Hand back the requests of senders that may not write; return whether any are left."""
@@ -181,31 +175,18 @@ class ProduceGroup:
                 sender.serve_alone(request.framed)
         return bool(self.requests)
 
-    async def _wait_for_disk(self, written: Written) -> None:
-        step = partial(self._wait_for_followers, written)
-        try:
-            await written.partition.wait_kept(written.end_offset)
-        except OSError:  # Storage has logged it.
-            step = partial(written.fail, ErrorCode.kafka_storage_error)
-        except KafkaError as error:  # The topic was deleted meanwhile.
-            step = partial(written.fail, error.error_code)
-        except Exception:  # A bug: it is logged, and the senders must not wait for ever.
-            self._abort()
-            return
-        self._abort_on_bug(step)
-
-    def _wait_for_followers(self, written: Written) -> None:
-        """The leader has the records. With acks=all the answers wait until they are committed."""
-        if self._template.acks != produce.ALL:
-            written.acknowledge()
-            return
-        parked = ParkedProduce([], written.answer_committed, timeout_ms=self._template.timeout_ms)
-        if self._waiting_count and parked.watch([(written.partition, written.end_offset, None)]):
+    def _wait_for_replicas(self, written: Written) -> None:
+        """The records are in the leader's log. The answers wait until `acks` replicas have kept them."""
+        acks = self._template.acks
+        answer = partial(written.answer_committed, acks)
+        parked = ParkedProduce([], answer, timeout_ms=self._template.timeout_ms)
+        appended = [(written.partition, written.end_offset, None)]
+        if parked.watch(appended, needs_all=acks == produce.ALL):
             waiter = ParkedWaiter(self._finish)
             self._wait = parked, waiter
             waiter.wait(parked)
         else:
-            written.answer_committed()
+            answer()
 
     def _finish(self) -> None:
         assert self._wait is not None
@@ -233,8 +214,7 @@ class SmallProduces:
     All connections share it.
     """
 
-    def __init__(self, spawn: Spawn) -> None:
-        self._spawn = spawn
+    def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._groups: dict[tuple[bytes, int], ProduceGroup] = {}
 
@@ -245,7 +225,7 @@ class SmallProduces:
         if group is None:
             if schedules and not self._groups:
                 self._loop.call_soon(self.append_all)
-            group = self._groups[key] = ProduceGroup(request.template, request.index, self._spawn)
+            group = self._groups[key] = ProduceGroup(request.template, request.index)
         group.requests.append((sender, request))
         return group
 

@@ -26,6 +26,7 @@ from typing import Final, Literal
 import msgspec
 
 from flowlog.base.data_paths import data_path
+from flowlog.base.durable_files import make_folder, sync
 from flowlog.base.file_locks import try_lock, unlock
 from flowlog.base.logs import app_argument, set_app_argument
 from flowlog.client.settings import ClientSettings, named_by_option
@@ -37,12 +38,11 @@ MEMBERS_WAIT_S: Final = 15.0
 """A group drops a killed worker after its session timeout, which is shorter."""
 POLL_S: Final = 0.05
 _TEMPORARY_BROKER: Final = {
+    "durability": "replicated",  # The folder is deleted at the end, so it needs no syncs.
     "log.retention.ms": "-1",  # Results have the times of their records, which may be years old.
     "offsets.topic.num.partitions": "1",  # Each partition takes time to create and to close.
     "transaction.state.log.num.partitions": "1",
 }
-_KEPT_BROKER: Final = {"durability": "fsync"}
-"""Otherwise a power cut could leave a commit in some topics and not in others, and nobody would know."""
 _RUN_CLIENTS: Final = {"session.timeout.ms": "60000", "socket.timeout.ms": "60000"}
 """No other worker or broker could take over, and the threads of many sinks may delay the broker's replies."""
 _COMMAND_BROKER: Final = {"log.retention.check.interval.ms": str(2**31 - 1)}
@@ -161,6 +161,7 @@ class FolderLock:
             time.sleep(POLL_S)
         self.was_killed = os.fstat(self._descriptor).st_size > 0
         self.announce(Holder(use, os.getpid()))
+        sync(self._descriptor)  # A power cut counts as a kill.
         return None
 
     def announce(self, holder: Holder) -> None:
@@ -210,12 +211,10 @@ def open_for_run(data_dir: str | os.PathLike[str] | None) -> Iterator[OpenFolder
             return
         folder = DataFolder.named(data_dir)
         _refuse_several_brokers(folder)
-        folder.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_folder(folder.path, 0o700)
         lock = stack.enter_context(closing(FolderLock(folder)))
         lock.take("run")
-        lock.announce(
-            holder := Holder("run", os.getpid(), _start_broker(stack, folder, _KEPT_BROKER))
-        )
+        lock.announce(holder := Holder("run", os.getpid(), _start_broker(stack, folder, {})))
         stack.enter_context(named_by_option(holder.bootstrap, folder.option))
         end_sessions_of_last_run(folder, holder.bootstrap)
         yield OpenFolder(folder, holder, _RUN_CLIENTS)

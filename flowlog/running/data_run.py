@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from flowlog.base.durable_files import write_durably
 from flowlog.streams.control.commands.recompute.code_record import CodeRecord, RecordFile
 from flowlog.streams.control.commands.recompute.recompute import Decision, Recompute
 from flowlog.streams.control.commands.recompute.recompute_plan import kept_records, sinks_of
@@ -133,7 +134,7 @@ class DataRun:
                 hint=f"move them to another table, or run again with {consent.option('yes')}",
                 try_command=consent.with_yes,
             )
-        self._folder.unfinished_run.touch()
+        write_durably(self._folder.unfinished_run)
         recompute.apply(decision)
         self._files.remember_as_current(ignored=decision.ignored_files)
         notes = [

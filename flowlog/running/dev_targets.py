@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from flowlog.base.background import in_background
+from flowlog.base.durable_files import write_durably
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.clearing import ClearableSink
 from flowlog.streams.connectors.protocols import ConnectorError
@@ -76,7 +77,7 @@ class DevTargets:
 
     def note_incomplete_tables(self) -> None:
         """Mark the tables as incomplete, before a recompute deletes the state."""
-        self._unfinished.touch()
+        write_durably(self._unfinished)
 
     def _agrees(self, risks: Sequence[str]) -> bool:
         lines = ["The sinks' targets have the rows of an earlier run. Replacing them would:"]

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
+from flowlog.base.durable_files import write_durably
 from flowlog.base.text_values import listed
 from flowlog.streams.connectors.clearing import ClearableSink, TargetFacts
 from flowlog.streams.connectors.protocols import ListedSource
@@ -363,7 +364,7 @@ class EarlierRows:
     def _mark_waiting(self) -> None:
         """Record in a file that rows wait to be replaced, in case the code fails halfway."""
         if self._waiting_file is not None and self.sinks:
-            self._waiting_file.touch()
+            write_durably(self._waiting_file)
         elif self._waiting_file is not None:
             self._waiting_file.unlink(missing_ok=True)
 

@@ -23,6 +23,7 @@ from typing import Any, Final
 
 import msgspec
 
+from flowlog.base.durable_files import write_durably
 from flowlog.streams.control.commands.recompute.input_changes import CodeFileChanges
 
 _OWN_FOLDER: Final = f"{Path(__file__).parents[1]}{os.sep}"
@@ -123,7 +124,7 @@ class ReadFiles:
         """Note that the state counts as computed from today's files, except for the `ignored` ones."""
         self._remember(as_current=True, ignored=ignored)
         if self._record is not None and not self._has_same_modules():
-            self._record.with_suffix(".modules").write_text(self._modules_digest)
+            write_durably(self._record.with_suffix(".modules"), self._modules_digest.encode())
 
     def _has_same_modules(self) -> bool:
         """Whether the text of the app's modules is known to be as it was for the stored state."""
@@ -154,9 +155,7 @@ class ReadFiles:
             self._stored_names.get(path, path): digest for path, digest in now.items() if digest
         }
         if self._record is not None and named != self._read_record():
-            draft = self._record.with_suffix(f".{os.getpid()}")
-            draft.write_bytes(msgspec.json.encode(named))
-            draft.replace(self._record)
+            write_durably(self._record, msgspec.json.encode(named))
 
     def _known(self, stored: Mapping[str, str]) -> list[str]:
         return [*{**self._paths.copy(), **stored}][:PATHS_MAX]

@@ -22,6 +22,7 @@ from zlib import crc32
 
 import msgspec
 
+from flowlog.base.durable_files import make_folder, write_durably
 from flowlog.base.version import __version__
 from flowlog.errors import FlowlogError
 from flowlog.schema.stored import type_to_json
@@ -168,10 +169,8 @@ class TableRecorder:
             if node.name in self._nodes
         ]
         path = self._folder.tables_dir / f"{topology.app}.json"
-        path.parent.mkdir(mode=0o700, exist_ok=True)
-        draft = path.with_suffix(".draft")
-        draft.write_bytes(msgspec.json.encode(AppRecord(FORMAT, topology.app, tables)))
-        draft.replace(path)
+        make_folder(path.parent, 0o700)
+        write_durably(path, msgspec.json.encode(AppRecord(FORMAT, topology.app, tables)))
 
 
 def _record_of(node: StoreNode, stores: list[str]) -> TableRecord:

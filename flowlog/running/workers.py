@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from flowlog.base.durable_files import write_durably
 from flowlog.base.logs import app_argument, configure_logging
 from flowlog.base.own_process import stop_event
 from flowlog.client.resolving import names_cluster, resolve_settings, with_own_login
@@ -72,7 +73,7 @@ def new_worker(
         backlog=backlog,
     )
     if own.state_dir is not None and (folder := DataFolder.around(Path(own.state_dir))):
-        folder.app_file.write_bytes(os.fsencode(app_argument()))
+        write_durably(folder.app_file, os.fsencode(app_argument()))
         worker.watch_stores(TableRecorder(folder, lambda: worker.last_topology).on_open)
     return worker
 

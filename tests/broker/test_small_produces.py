@@ -84,7 +84,7 @@ class Scene:
 
     def __init__(self, broker: LocalBroker) -> None:
         self._server: Any = broker._server
-        self._small_produces = SmallProduces(self._server._spawn)
+        self._small_produces = SmallProduces()
         self.partition = self._server._services.partitions.find(TOPIC, 0)
         self.partition.append(BATCH, now_ms=1)
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 from uuid import uuid4
 
+from flowlog.base.durable_files import sync_file, sync_folder
 from flowlog.base.file_locks import lock, try_lock, unlocking
 
 from . import (
@@ -219,8 +220,7 @@ class _FileUpload:
 
     def sync_content(self) -> None:
         with _named(self.path), self._file:
-            self._file.flush()
-            os.fsync(self._file.fileno())
+            sync_file(self._file)
 
     def abandon(self) -> None:
         with suppress(OSError):
@@ -247,14 +247,6 @@ def check_writable(folder: str) -> None:
 def open_private(path: Path) -> BinaryIO:
     """Create or empty a file that only its owner can read."""
     return open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600))
-
-
-def sync_folder(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @contextmanager

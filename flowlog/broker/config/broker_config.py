@@ -26,7 +26,6 @@ from .translation import translate
 OUTRANKED_BY: Final[Mapping[str, tuple[str, ...]]] = {
     "broker.id": ("node.id",),
     "log.dir": ("log.dirs",),
-    "durability": ("log.flush.interval.messages",),
     "log.retention.hours": ("log.retention.ms", "log.retention.minutes"),
     "log.retention.minutes": ("log.retention.ms",),
     "log.roll.hours": ("log.roll.ms",),
@@ -68,8 +67,6 @@ class BrokerConfig:
         return name in self.properties or self._derived(name) is not None
 
     def _derived(self, name: str) -> str | None:
-        if name == "log.flush.interval.messages" and self.properties.get("durability") == "fsync":
-            return "1"
         if name == SYSTEM_ENABLE and self.string(STORE_URL):
             return "true"
         if name == "log.retention.ms":
@@ -115,6 +112,11 @@ class BrokerConfig:
         value = self.value(name)
         assert isinstance(value, tuple), name
         return value
+
+    @cached_property
+    def syncs_writes(self) -> bool:
+        """Whether a record must be on disk before it is acknowledged, whatever its topic says."""
+        return self.string("durability") == "fsync"
 
     @cached_property
     def listeners(self) -> Mapping[str, ListenerConfig]:

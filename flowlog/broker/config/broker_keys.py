@@ -455,9 +455,9 @@ _OWN = [
     ConfigKey(
         "durability",
         ConfigType.STRING,
-        "replicated",
-        "When a write is acknowledged: replicated (as in Kafka) or fsync (once a majority of the "
-        "replicas have it on disk).",
+        "fsync",
+        "When a write is acknowledged: fsync (once it is on disk) or replicated (as in Kafka, so a "
+        "power cut can lose the last seconds). A broker with a temporary folder has replicated.",
         choices=("replicated", "fsync"),
     ),
     ConfigKey(

@@ -77,7 +77,8 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "flush.messages",
             ConfigType.LONG,
             str(LONG_MAX),
-            "Records after which the log is forced to disk; 1 means before each acknowledgement.",
+            "With durability=replicated, the records after which the log is forced to disk; 1 means"
+            " before each acknowledgement.",
             low=1,
             broker_key="log.flush.interval.messages",
         ),

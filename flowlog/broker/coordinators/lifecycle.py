@@ -84,7 +84,11 @@ class Coordinators:
         self.markers: MarkerPort = BrokerMarkers(image, partitions, self.groups, clock)
         """Writes markers to local partitions; the coordinator also reaches remote ones."""
         self.transactions = TransactionCoordinator(
-            replace(transaction_config(config), can_be_deposed=cluster is not None),
+            replace(
+                transaction_config(config),
+                can_be_deposed=cluster is not None,
+                sees_all_partitions=cluster is None and len(config.data_dirs) == 1,
+            ),
             clock,
             TRANSACTIONS.open_log(partitions, clock),
             partition_count=partial(image.partition_count, TRANSACTIONS_TOPIC),

@@ -39,6 +39,7 @@ async def abort_open_transactions(
 
     Call after loading the coordinators and before serving clients.
     """
+    await _complete_overtaken(coordinator, partitions)
     open_in: dict[int, set[TopicPartition]] = {}  # by producer id
     for partition in partitions:
         for producer_id in partition.log.producers.transactions.open:
@@ -80,6 +81,21 @@ async def abort_open_transactions(
             )
     if not only_hanging:
         await _replace_producer_ids(coordinator)
+
+
+async def _complete_overtaken(coordinator: TransactionCoordinator, partitions: Partitions) -> None:
+    """Wait for the transactions that seem to be ending, although their producers have begun the next."""
+    begun = {
+        (producer_id, entry.epoch)
+        for partition in partitions
+        for producer_id in partition.log.producers.transactions.open
+        if (entry := partition.log.producers.get(producer_id)) is not None
+    }
+    with anyio.move_on_after(FENCE_SECONDS):
+        for transactional_id, transaction in coordinator.list_transactions(Filters()):
+            if transaction.bumps_epochs and transaction.producer_after in begun:
+                while coordinator.describe(transactional_id).transaction.state.is_ending:
+                    await coordinator.wait_for_markers(transactional_id)
 
 
 async def _replace_producer_ids(coordinator: TransactionCoordinator) -> None:

@@ -3,7 +3,7 @@
 Versions 3-13; 0-2 are advertised but not served, because old librdkafka turns gzip off where they
 are missing (KAFKA-18659). v9 is flexible, v10 hints at new leaders, v13 names topics by id.
 acks=0 has no response: an error closes the connection. acks=1 and acks=all are answered once the
-records are committed as the topic's flush policy says; with one replica they are the same.
+records are on the disk of the leader, or of all in-sync replicas; `durability=replicated` needs no disk.
 A transactional batch that starts a transaction in its partition is verified with the coordinator first
 (`transaction_gate`); from v12 on that also adds the partition to the transaction.
 A batch whose records have to be read (the topic is compacted, or has a codec of its own) is read in
@@ -113,10 +113,7 @@ def handle(
     ]
     if not uncommitted and not deferred:
         return _answer(request, context, results)
-    needs_task = bool(deferred)
-    for partition, _, _ in uncommitted:
-        needs_task = needs_task or partition.waits_for_disk
-    if needs_task:
+    if deferred:
         return _finish(request, context, results, uncommitted, deferred)
     return _wait_for_replicas(request, context, results, uncommitted)
 
@@ -178,20 +175,7 @@ async def _finish(
                 out_of_order.append(batch)
     if out_of_order:
         await _reject_if_deposed(out_of_order, context)
-    kept = []
-    for partition, end_offset, row in uncommitted:
-        try:
-            await partition.wait_kept(end_offset)
-            kept.append((partition, end_offset, row))
-        except OSError as error:
-            # Storage has already logged the error once.
-            logger.debug("%r: flush failed: %s", partition, error)
-            row.error_code = ErrorCode.kafka_storage_error
-            row.base_offset = -1
-        except KafkaError as error:  # The topic was deleted or the leader changed meanwhile.
-            row.error_code = error.error_code
-            row.base_offset = -1
-    answer = _wait_for_replicas(request, context, results, kept)
+    answer = _wait_for_replicas(request, context, results, uncommitted)
     return await answer if isinstance(answer, Parked) else answer
 
 
@@ -239,29 +223,36 @@ def _check_still_leader(partition: Partition) -> None:
 def _wait_for_replicas(
     request: ProduceRequest, context: RequestContext, results: Results, appended: list[Appended]
 ) -> Results | Parked[Results | None] | None:
-    """The leader has the records. With acks=all the answer waits until they are committed."""
-    if request.acks != ALL:
+    """The records are in the leader's log. The answer waits until `acks` replicas have kept them."""
+    if request.acks == NO_RESPONSE:
+        for partition, _, _ in appended:
+            partition.start_flush()
         return _answer(request, context, results)
     answer = partial(_answer_committed, request, context, results, appended)
     parked = ParkedProduce([], answer, timeout_ms=request.timeout_ms)
-    return parked if parked.watch(appended) else answer()
+    return parked if parked.watch(appended, needs_all=request.acks == ALL) else answer()
 
 
 def _answer_committed(
     request: ProduceRequest, context: RequestContext, results: Results, appended: list[Appended]
 ) -> Results | None:
-    """The wait is over: only what is committed is acknowledged."""
+    """The wait is over: only what enough replicas have kept is acknowledged."""
     for partition, end_offset, row in appended:
-        if (error_code := replication_error(partition, end_offset)) is not None:
+        if (error_code := replication_error(partition, end_offset, request.acks)) is not None:
             row.error_code = error_code
             row.base_offset = -1
     return _answer(request, context, results)
 
 
-def replication_error(partition: Partition, end_offset: int) -> ErrorCode | None:
-    """Why a write with acks=all cannot be acknowledged after its wait; None if it can."""
+def replication_error(partition: Partition, end_offset: int, acks: int) -> ErrorCode | None:
+    """Why a write cannot be acknowledged after its wait; None if it can."""
+    is_kept = end_offset <= partition.kept_offset
+    if not is_kept and (error := partition.flush_error) is not None:
+        return error.error_code if isinstance(error, KafkaError) else ErrorCode.kafka_storage_error
     if not partition.is_led_here:
         return ErrorCode.not_leader_or_follower
+    if acks != ALL:
+        return None if is_kept else ErrorCode.request_timed_out
     if not partition.is_committed(end_offset):
         return ErrorCode.request_timed_out
     return ErrorCode.not_enough_replicas_after_append if partition.lacks_replicas else None

@@ -149,6 +149,8 @@ class Housekeeping:
             await checkpoint()  # requests go first
 
     async def _flush_by_time(self) -> None:
+        for led in self._node.partitions:
+            led.start_flush()  # Nobody waits for some of a coordinator's records.
         now_ms = self._clock.now_ms()
         for partition in self._node.partitions.local_replicas():
             if partition.log.flusher.take_turn(now_ms):

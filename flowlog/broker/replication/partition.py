@@ -1,8 +1,8 @@
 """`Partition`: what request handlers use to append to a partition, and to wait for its records.
 
-It tracks the high watermark and the waiting fetches. With one replica a record is committed once it
-is in the log, or on disk if `flush.messages` is 1. With several, it is committed once all in-sync
-replicas have it (`Replicas`).
+It tracks the high watermark and the waiting fetches. A record is *kept* once it is on this broker's
+disk, or in its log if the topic needs no sync. With one replica it is then committed. With several,
+it is committed once all in-sync replicas have kept it (`Replicas`).
 """
 
 from __future__ import annotations
@@ -90,13 +90,17 @@ class Partition:
 
     __slots__ = (
         "_append_waiters",
+        "_flush_waiters",
+        "_flushing_to",
         "_group_commit",
         "_is_checking",
         "_verifications",
         "_waiters",
+        "flush_error",
         "high_watermark",
         "index",
         "is_led_here",
+        "kept_offset",
         "lacks_replicas",
         "leader_epoch",
         "log",
@@ -135,7 +139,14 @@ class Partition:
         # With a single replica, all recovered records are committed.
         self.high_watermark = log.log_end_offset if high_watermark is None else high_watermark
         log.on_high_watermark(self.high_watermark)
+        self.kept_offset = self.high_watermark
+        """The offset (exclusive) up to which this broker alone has kept the records (acks=1)."""
         self._group_commit = group_commit
+        self.flush_error: Exception | None = None
+        """Why the last flush has failed; None once another has begun."""
+        self._flushing_to = 0
+        """The highest end offset for which a flush is requested."""
+        self._flush_waiters: set[Watcher] = set()
         self._is_checking = False
         self._waiters: set[Watcher] = set()
         self._append_waiters: dict[AppendWatcher, None] = {}
@@ -362,11 +373,29 @@ class Partition:
             self._verifications.end_before(producer_id, producer_epoch)
         else:
             self._verifications.end(producer_id)
-        if not self.log.flusher.must_flush_before_ack:
+        end_offset = result.last_offset + 1
+        if self.log.flusher.must_flush_before_ack:
+            self.start_flush()
+            if self.replicas is None:
+                self._release_ended(end_offset)
+        else:
             self._advance_high_watermark()
         if self._append_waiters:
             self._wake_followers()
-        return result.last_offset + 1
+        return end_offset
+
+    def _release_ended(self, end_offset: int) -> None:
+        """Let consumers read the transactions whose markers are below `end_offset`, but not yet on disk.
+
+        The coordinator has their outcome on its disk, and writes a marker again if that is lost.
+        """
+        stable_before = self.last_stable_offset
+        self.log.on_high_watermark(end_offset)
+        if self._waiters:
+            size_bytes = self.log.segments.size_between(stable_before, self.last_stable_offset)
+            for waiter in tuple(self._waiters):
+                if waiter.reads_committed:
+                    waiter.on_readable(size_bytes)
 
     def is_committed(self, end_offset: int) -> bool:
         """Whether every record below `end_offset` may be acknowledged and read."""
@@ -381,16 +410,15 @@ class Partition:
                 REQUEST_TIMED_OUT: the followers did not take them in time.
         """
         until_s = anyio.current_time() + timeout_ms / 1000
+        self.start_flush()
         while self.high_watermark < end_offset:
-            if self.waits_for_disk:
-                await self._wait_flushed(end_offset)
-                self._advance_high_watermark()
-            if self.replicas is not None and self.high_watermark < end_offset:
-                await self._wait_for_replicas(min(timeout_ms, REPLICAS_WAIT_MS))
-                if self.high_watermark < end_offset and anyio.current_time() >= until_s:
-                    raise KafkaError(ErrorCode.request_timed_out)
+            if self.flush_error is not None:
+                raise self.flush_error
+            if anyio.current_time() >= until_s:
+                raise KafkaError(ErrorCode.request_timed_out)
+            await self._wait_for_change(min(timeout_ms, REPLICAS_WAIT_MS))
 
-    async def _wait_for_replicas(self, timeout_ms: float) -> None:
+    async def _wait_for_change(self, timeout_ms: float) -> None:
         waiter = FetchWaiter(1)
         self.watch(waiter)
         try:
@@ -401,34 +429,33 @@ class Partition:
         if not self.is_led_here:
             raise KafkaError(ErrorCode.not_leader_or_follower)
 
-    @property
-    def waits_for_disk(self) -> bool:
-        """Whether uncommitted records need `wait_kept`, and not only followers."""
-        return self.replicas is None or self.log.flusher.must_flush_before_ack
+    def start_flush(self) -> None:
+        """Begin to sync all records of the log, if they must be on disk to count as kept.
 
-    async def wait_kept(self, end_offset: int) -> None:
-        """Return once this broker alone has the records as its flush policy says (acks=1).
-
-        Raises:
-            StorageError: the disk could not keep them.
-            KafkaError: the topic was deleted, or another broker leads.
+        An append does not do so by itself, so that a record that nobody waits for costs no sync.
         """
-        if self.log.flusher.must_flush_before_ack:
-            await self._wait_flushed(end_offset)
-        if self.is_led_here:
-            self._advance_high_watermark()  # Somebody else may have flushed them.
+        end_offset = self.log.log_end_offset
+        if not self.log.flusher.must_flush_before_ack:
+            self.flush_error = None
+            if self.kept_offset < end_offset and self.is_led_here:
+                self._advance_high_watermark()  # They need no sync, or somebody else has done it.
+        elif self._flushing_to < end_offset:
+            self.flush_error = None
+            self._flushing_to = end_offset
+            try:
+                self._group_commit.request(self.log, end_offset, self._on_flushed)
+            except (KafkaError, OSError) as error:
+                self._on_flushed(error)
 
-    async def _wait_flushed(self, end_offset: int) -> None:
-        """Raises NOT_LEADER_OR_FOLLOWER if the sync stalls and another broker has taken over."""
-        if self.replicas is None:
-            await self._group_commit.wait_flushed(self.log, end_offset)
-            return
-        while True:
-            with anyio.move_on_after(REPLICAS_WAIT_MS / 1000):
-                await self._group_commit.wait_flushed(self.log, end_offset)
-                return
-            if not self.is_led_here:
-                raise KafkaError(ErrorCode.not_leader_or_follower)
+    def _on_flushed(self, error: Exception | None) -> None:
+        if error is not None:
+            self.flush_error = error
+            self._flushing_to = 0
+            self.wake_all()
+        elif self.is_led_here:
+            self._advance_high_watermark()
+            for waiter in tuple(self._flush_waiters):
+                waiter.wake()
 
     def on_replica_fetch(
         self,
@@ -456,8 +483,7 @@ class Partition:
 
     def on_replicas_changed(self) -> None:
         """The ISR has changed, so the high watermark may advance."""
-        if not self.log.flusher.must_flush_before_ack:
-            self._advance_high_watermark()
+        self._advance_high_watermark()
 
     def follow(self, high_watermark: int) -> None:
         """Follower only: adopt the leader's high watermark, whose records are in this log."""
@@ -472,8 +498,14 @@ class Partition:
         """Tell `waiter` of records that become readable."""
         self._waiters.add(waiter)
 
+    def watch_flushes(self, waiter: Watcher) -> None:
+        """As `watch`, and also wake `waiter` when `kept_offset` advances."""
+        self._waiters.add(waiter)
+        self._flush_waiters.add(waiter)
+
     def unwatch(self, waiter: Watcher) -> None:
         self._waiters.discard(waiter)
+        self._flush_waiters.discard(waiter)
 
     def watch_appends(self, waiter: AppendWatcher) -> None:
         """Wake `waiter` as soon as more records are in the log, once."""
@@ -494,9 +526,10 @@ class Partition:
             waiter.wake()
 
     def _advance_high_watermark(self) -> None:
-        """Advance to the log end or the flushed offset, as far as the ISR has replicated."""
+        """Advance over the kept records, as far as the ISR has replicated them."""
         log = self.log
-        end = log.recovery_point if log.config.flush_messages == 1 else log.log_end_offset
+        end = log.recovery_point if log.flusher.must_flush_before_ack else log.log_end_offset
+        end = self.kept_offset = max(self.kept_offset, end)
         if self.replicas is not None:
             if self.lacks_replicas:
                 return

@@ -248,12 +248,8 @@ class Partitions:
         node_id: int,
         clock: Clock,
         min_isr: Callable[[str], int] = lambda _: 1,
-        needs_majority: bool = False,
     ) -> None:
-        """`log_config` and `min_isr` give the settings in force for a topic's name.
-
-        `needs_majority`: nothing is committed unless most of a partition's replicas are in sync.
-        """
+        """`log_config` and `min_isr` give the settings in force for a topic's name."""
         self.may_lead = True
         """False until the controller has registered this incarnation of the broker.
 
@@ -264,7 +260,6 @@ class Partitions:
         self._node_id = node_id
         self._clock = clock
         self._min_isr = min_isr
-        self._needs_majority = needs_majority
         self.unreplicated_copies: list[str] = []
         """The logs of a copied folder that have no other replica to catch up from."""
         self.followed: dict[tuple[UUID, int], Followed] = {}
@@ -581,8 +576,6 @@ class Partitions:
         """
         factor = len(image.replicas) - len(image.adding_replicas)
         needed = min(self._min_isr(topic), factor)
-        if self._needs_majority:
-            needed = max(needed, factor // 2 + 1)
         partition.lacks_replicas = len(image.isr) < needed or bool(image.elr)
         partition.on_replicas_changed()
 

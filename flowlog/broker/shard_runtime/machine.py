@@ -65,11 +65,14 @@ class Decision[R, Rec](NamedTuple):
     `response` is sent once `records` are committed. A `Reply` is sent when it is answered, so a
     reply that depends on the records must be answered in `on_written`. That callback runs once:
     with `none` when the records are committed, otherwise with the error for the client.
+
+    Records with `may_be_lost` count as committed at once, and reach the disk with later ones.
     """
 
     response: R | Reply[R]
     records: tuple[Rec, ...] = ()
     on_written: Callable[[ErrorCode, Now], None] | None = None
+    may_be_lost: bool = False
 
 
 class RecordProducer(NamedTuple):

@@ -305,7 +305,7 @@ class ShardRuntime[M: Machine[Any]]:
             raise KafkaError(code) from error
         for record in decision.records:
             machine.replay(record)
-        if not self._uncommitted and self._log.is_committed(end_offset):
+        if decision.may_be_lost or (not self._uncommitted and self._log.is_committed(end_offset)):
             if decision.on_written is not None:
                 decision.on_written(ErrorCode.none, self.now())
             return None

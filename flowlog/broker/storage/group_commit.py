@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final
@@ -23,10 +23,13 @@ from flowlog.errors import StorageError
 from .log_flusher import FlushJob
 from .partition_log import PartitionLog
 
-FLUSHING_THREADS: Final = 8
+FLUSHING_THREADS: Final = 32
+"""The partitions of a commit are synced at once. A thread starts only when all others are busy."""
 STALLED_S: Final = 5.0
 
-_Waiting = deque[tuple[int, asyncio.Future[None]]]
+OnFlushed = Callable[[Exception | None], None]
+"""Called at the end of a flush, with the error if it has failed."""
+_Waiting = deque[tuple[int, OnFlushed]]
 
 
 class GroupCommit:
@@ -55,13 +58,20 @@ class GroupCommit:
         while log.recovery_point < offset:
             if log.log_end_offset < offset:
                 raise StorageError(f"{log.name} was truncated below {offset} before it was flushed")
-            waiting = self._rounds.get(log)
-            if waiting is None:
-                self._begin(log, up_to=offset)
-                waiting = self._rounds[log] = deque()
             done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            waiting.append((offset, done))
+            self.request(log, offset, partial(_resolve, done))
             await done
+
+    def request(self, log: PartitionLog, offset: int, on_flushed: OnFlushed) -> None:
+        """Have the records below `offset` flushed, and call back once they are, or are truncated.
+
+        Raises as `wait_flushed` if the flush cannot begin.
+        """
+        waiting = self._rounds.get(log)
+        if waiting is None:
+            self._begin(log, up_to=offset)
+            waiting = self._rounds[log] = deque()
+        waiting.append((offset, on_flushed))
 
     async def flush(self, log: PartitionLog) -> None:
         """Flush everything that the log has now. Raises as `wait_flushed`."""
@@ -70,6 +80,11 @@ class GroupCommit:
     async def flush_sealed(self, log: PartitionLog) -> None:
         """Flush the sealed segments. Raises as `wait_flushed`."""
         await self.wait_flushed(log, log.segments.active.base_offset)
+
+    async def flush_many(self, logs: Iterable[PartitionLog]) -> None:
+        """Flush these logs at once. One that cannot be flushed fails its next write."""
+        flushes = (self.flush(log) for log in logs if log.recovery_point < log.log_end_offset)
+        await asyncio.gather(*flushes, return_exceptions=True)
 
     def stalled(self) -> dict[PartitionLog, float]:
         """The logs whose flush has been running for more than `STALLED_S`, and for how long."""
@@ -97,17 +112,24 @@ class GroupCommit:
         """Wake the waiters that the job covered, and start another flush if any remain."""
         self.durations.add(running.get_loop().time() - self._began_s[log])
         waiting = self._rounds[log]
+        flushed: list[OnFlushed] = []
+        failure = None
         try:
             _finish(log, job, running)
-            _answer(waiting, log)
+            while waiting and not log.recovery_point < waiting[0][0] <= log.log_end_offset:
+                flushed.append(waiting.popleft()[1])
             if waiting:
                 self._begin(log)
-                return
         except Exception as error:
-            _refuse(waiting, error)
-        del self._rounds[log], self._began_s[log]
-        if not self._rounds:
-            self._idle.set()
+            failure = error
+        if failure is not None or not waiting:
+            del self._rounds[log], self._began_s[log]
+            if not self._rounds:
+                self._idle.set()
+        for on_flushed in flushed:  # Last, because they may request the next flush.
+            on_flushed(None)
+        for _, on_flushed in waiting if failure is not None else ():
+            on_flushed(failure)
 
 
 def _finish(log: PartitionLog, job: FlushJob, running: asyncio.Future[None]) -> None:
@@ -121,18 +143,13 @@ def _finish(log: PartitionLog, job: FlushJob, running: asyncio.Future[None]) -> 
         raise error
 
 
-def _answer(waiting: _Waiting, log: PartitionLog) -> None:
-    """Wake the waiters whose offset is now flushed or was truncated away."""
-    while waiting and not log.recovery_point < waiting[0][0] <= log.log_end_offset:
-        _, done = waiting.popleft()
-        if not done.done():  # Its waiter may have been cancelled.
-            done.set_result(None)
-
-
-def _refuse(waiting: _Waiting, error: Exception) -> None:
-    for _, done in waiting:
-        if not done.done():
-            done.set_exception(error)
+def _resolve(done: asyncio.Future[None], error: Exception | None) -> None:
+    if done.done():  # Its waiter was cancelled.
+        return
+    if error is None:
+        done.set_result(None)
+    else:
+        done.set_exception(error)
 
 
 CLOSING_THREADS: Final = 8

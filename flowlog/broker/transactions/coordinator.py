@@ -14,6 +14,10 @@ record, and sends the markers again. A read_committed consumer gets a partition'
 the marker. If the transaction times out while it is Ongoing, or a new producer initializes "pay",
 the coordinator writes PrepareAbort with a higher epoch, which fences the old producer.
 
+A single broker syncs twice in a row for such a commit: the records of all partitions at once, and
+then PrepareCommit. If a power cut loses Ongoing, the next start aborts the transaction
+(`coordinators/open_transactions.py`). If it loses a marker or CompleteCommit, the markers are sent again.
+
 With transaction version 2 (KIP-890), `admit` adds the partitions, and each EndTxn raises the epoch.
 `transitions` has these rules, `shard` applies them to stored state, and `markers` sends markers.
 
@@ -110,6 +114,11 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         """Load the partition and resume sending markers for its prepared transactions."""
         await super().load(partition)
         self._marker_sender.send()
+
+    async def wait_for_markers(self, transactional_id: str) -> None:
+        """Wait briefly for the transaction to complete, if its outcome is decided."""
+        await anyio.lowlevel.checkpoint()
+        await self._marker_sender.wait_for(transactional_id)
 
     # Producer requests.
 

@@ -28,7 +28,14 @@ from . import records
 from .producer_ids import NoProducerIdError, ProducerIdSource
 from .records import TransactionRecord
 from .requests import AddPartitions, End, Ended, Initialize, Initialized
-from .transaction import Producer, TopicPartition, Transaction, TransactionConfig, TransactionState
+from .transaction import (
+    EPOCH_BUMP_SINCE,
+    Producer,
+    TopicPartition,
+    Transaction,
+    TransactionConfig,
+    TransactionState,
+)
 from .transitions import add_partitions, complete, end, fence, initialize, verify
 
 RETRY_MS: Final = 1_000
@@ -187,7 +194,20 @@ class TransactionShard:
         decided = add_partitions(transaction, request, now_ms=now.wall_ms)
         if isinstance(decided, ErrorCode):
             return Decision(decided)
-        return self._written(request.transactional_id, decided, ErrorCode.none, now)
+        decision = self._written(request.transactional_id, decided, ErrorCode.none, now)
+        assert transaction is not None
+        return decision._replace(may_be_lost=self._may_lose_addition(transaction, request))
+
+    def _may_lose_addition(self, before: Transaction, request: AddPartitions) -> bool:
+        """Whether the next start would abort the partitions' records if it did not find the addition.
+
+        It may first repeat the markers of the last transaction, so that must have had another epoch.
+        """
+        return (
+            self.config.sees_all_partitions
+            and min(request.client_version, self._server_version()) >= EPOCH_BUMP_SINCE
+            and (before.state is TransactionState.EMPTY or before.bumps_epochs)
+        )
 
     def verify(
         self, transactional_id: str, producer: Producer, partitions: Iterable[TopicPartition]
@@ -227,7 +247,8 @@ class TransactionShard:
         if self.transactions.get(transactional_id) != ended:
             return None
         completed = complete(ended, now_ms=now.wall_ms)
-        return Decision(None, (TransactionRecord(transactional_id, completed),))
+        record = TransactionRecord(transactional_id, completed)
+        return Decision(None, (record,), may_be_lost=self.config.sees_all_partitions)
 
     def _written[R](
         self, transactional_id: str, transaction: Transaction, answer: R, now: Now

@@ -162,4 +162,9 @@ class TransactionConfig:
     """transaction.remove.expired.transaction.cleanup.interval.ms"""
     can_be_deposed: bool = False
     """In a cluster: another coordinator may have taken over, unknown to this one."""
+    sees_all_partitions: bool = False
+    """On a single broker with one data folder: each start finds all transactions that are open.
+
+    So neither the beginning of a transaction nor its completion needs a sync of its own.
+    """
     verifies_partitions: bool = True  # transaction.partition.verification.enable

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from flowlog.base.durable_files import replacing
 from flowlog.base.text_files import user_path
 from flowlog.cli.common import options
 from flowlog.cli.getting_started.init import (
@@ -338,19 +339,9 @@ def _replace(path: Path, text: str) -> None:
 
     A server that runs as another user must still be able to read what root has written.
     """
-    from tempfile import NamedTemporaryFile
-
     path = path.resolve()
-    with NamedTemporaryFile(dir=path.parent, prefix=f".{path.name}.", delete=False) as file:
-        try:
-            before = (path if path.exists() else path.parent).stat()
-            if path.exists() or os.geteuid() == 0:
-                os.fchown(file.fileno(), before.st_uid, before.st_gid)
-            if path.exists():
-                os.fchmod(file.fileno(), before.st_mode)
-            file.write(text.encode())
-            file.flush()
-            os.fsync(file.fileno())
-            os.replace(file.name, path)
-        finally:
-            Path(file.name).unlink(missing_ok=True)
+    with replacing(path, 0o600) as file:
+        before = (path if path.exists() else path.parent).stat()
+        if path.exists() or os.geteuid() == 0:
+            os.fchown(file.fileno(), before.st_uid, before.st_gid)
+        file.write(text.encode())

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import gzip
 import io
-import os
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, Any, Final
-from uuid import uuid4
+
+from flowlog.base.durable_files import replacing
 
 ROW_GROUP_BYTES: Final = 32 << 20
 
@@ -24,7 +24,7 @@ def output_file(path: Path | None) -> Iterator[IO[bytes]]:
         return
     with ExitStack() as stack:
         is_device = path.exists() and not path.is_file()
-        file: Any = stack.enter_context(path.open("wb") if is_device else _atomic(path.resolve()))
+        file: Any = stack.enter_context(path.open("wb") if is_device else replacing(path.resolve()))
         if path.suffix.lower() == ".gz":
             packed: Any = stack.enter_context(gzip.GzipFile("", "wb", 6, file))
             file = stack.enter_context(io.BufferedWriter(packed))
@@ -36,25 +36,6 @@ def is_rewritable(path: Path | None) -> bool:
     return (
         path is not None and path.suffix.lower() != ".gz" and (path.is_file() or not path.exists())
     )
-
-
-@contextmanager
-def _atomic(path: Path) -> Iterator[IO[bytes]]:
-    draft = path.with_name(f".flowlog-export-{uuid4().hex[:8]}.tmp")
-    try:
-        file = draft.open("xb")
-    except OSError as error:
-        raise OSError(error.errno, error.strerror, str(path)) from None
-    try:
-        with file:
-            with suppress(FileNotFoundError):
-                draft.chmod(path.stat().st_mode)
-            yield file
-            file.flush()
-            os.fsync(file.fileno())
-        draft.replace(path)
-    finally:
-        draft.unlink(missing_ok=True)
 
 
 def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> int:

@@ -14,6 +14,7 @@ from queue import Empty, SimpleQueue
 from typing import IO, Final, Self
 
 from flowlog.base.data_paths import data_path
+from flowlog.base.durable_files import make_folder
 from flowlog.base.logs import text_lines
 from flowlog.base.ports import free_port, free_ports
 from flowlog.cli.common.http_options import http_arguments
@@ -99,9 +100,10 @@ class DevSession:
     def __enter__(self) -> Self:
         if self._chosen_dir is None:
             self.data_dir = Path(tempfile.mkdtemp(prefix="flowlog-dev-"))
+            self._settings.setdefault("durability", "replicated")  # It needs no syncs.
         else:
             self.data_dir = data_path(self._chosen_dir).absolute()
-            self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_folder(self.data_dir, 0o700)
         if self._settings.get("remote.log.storage.system.enable") != "false":
             self._settings.setdefault(STORE_URL, str(self.data_dir / "remote-storage"))
         try:

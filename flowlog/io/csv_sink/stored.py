@@ -38,10 +38,11 @@ from typing import IO, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from flowlog.base.durable_files import DRAFTS, sync_file, sync_folder, write_durably
 from flowlog.base.file_locks import try_lock, unlocking
 from flowlog.base.object_store import ObjectStoreError
 from flowlog.base.object_store.errors import FILE_HINTS
-from flowlog.base.object_store.folder import check_writable, sync_folder
+from flowlog.base.object_store.folder import check_writable
 from flowlog.streams.connectors.protocols import ConnectorError
 
 from .access import copy_access, limit_folder
@@ -156,7 +157,7 @@ class StoredFile:
         if version is not None and torn_bytes and not found.is_touched:
             with self.path.open("r+b") as file:
                 file.truncate(version.size_bytes)
-                _sync(file)
+                sync_file(file)
             return self._note(version)
         if version is not None and version.row_count and found.stamp is None:
             log.warning("%s is gone or empty, so its sink begins it anew", self.path)
@@ -219,7 +220,7 @@ class StoredFile:
         with self.path.open("r+b") as file, self._staged.open("rb") as staged:
             file.writelines(_chunks(staged))
             file.truncate()
-            _sync(file)
+            sync_file(file)
         return self._note(version)
 
     def _is_overwriting(self, state: _State) -> bool:
@@ -233,7 +234,7 @@ class StoredFile:
         try:
             with self.path.open("ab") as file, self._staged.open("rb") as staged:
                 file.writelines(_chunks(staged))
-                _sync(file)
+                sync_file(file)
         except OSError:  # A full disk must not leave half a row until the next try.
             self.settle()
             raise
@@ -341,12 +342,10 @@ class StoredFile:
         return _State(_FORMAT)
 
     def _write_state(self, state: _State) -> None:
-        _write(new := self.folder / "new-state", [msgspec.json.encode(state)])
-        new.replace(self._state)
-        sync_folder(self.folder)
+        write_durably(self._state, msgspec.json.encode(state))
 
     def _sweep(self, version: Version | None) -> None:
-        for path in [self._staged, *self.folder.glob("keys-*")]:
+        for path in [self._staged, *self.folder.glob("keys-*"), *self.folder.glob(DRAFTS)]:
             if version is None or path.name != version.keys_file:
                 path.unlink(missing_ok=True)
 
@@ -381,10 +380,5 @@ def _write(path: Path, chunks: Iterable[bytes], crc: int = 0) -> tuple[int, int]
         for chunk in chunks:
             file.write(chunk)
             crc = zlib.crc32(chunk, crc)
-        _sync(file)
+        sync_file(file)
         return file.tell(), crc
-
-
-def _sync(file: IO[bytes]) -> None:
-    file.flush()
-    os.fsync(file.fileno())

@@ -54,11 +54,6 @@ def test_retention_may_be_given_in_hours_minutes_or_milliseconds() -> None:
     assert retention_ms() == 7 * 24 * 3_600_000
 
 
-def test_fsync_durability_means_a_flush_before_each_acknowledgement() -> None:
-    config = BrokerConfig.from_properties({"durability": "fsync"})
-    assert config.integer("log.flush.interval.messages") == 1
-
-
 def test_an_ipv6_listener_keeps_its_colons() -> None:
     assert Endpoint.parse("PLAINTEXT://[::1]:9092") == Endpoint("PLAINTEXT", "::1", 9092)
 

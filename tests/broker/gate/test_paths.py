@@ -65,7 +65,7 @@ def fetched(response):
 async def test_small_produces_in_one_group_are_checked_sender_by_sender(server, admin):
     await admin.grant(allow("alice", Op.WRITE, On.TOPIC, "orders"))
     await admin.produce("orders")
-    small_produces = SmallProduces(server._spawn)
+    small_produces = SmallProduces()
     for names in ("alice", "eve", "alice"), ("eve", "alice", "alice"):
         sockets = [Socket() for _ in names]
         for socket, name in zip(sockets, names, strict=True):

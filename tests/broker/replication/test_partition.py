@@ -175,7 +175,10 @@ async def test_a_marker_counts_when_the_disk_has_it(directory: LogDirectory) -> 
     partition.append(writer.batch(0), now_ms=NOW_MS)
     await partition.wait_committed(1)
     end_offset = writer.end(partition, committed=True)
-    assert partition.last_stable_offset == 0
+    assert not partition.is_committed(end_offset)
+    assert partition.last_stable_offset == 1, (
+        "the only replica shows the records without their marker"
+    )
     await partition.wait_committed(end_offset)
     assert partition.last_stable_offset == end_offset
 
@@ -237,7 +240,7 @@ async def test_with_a_flush_before_each_answer_followers_do_not_stand_in_for_the
     partition.on_replica_fetch(2, 5, 1, broker_epoch=7)
     assert partition.high_watermark == 2
     with anyio.fail_after(10):
-        await partition.wait_kept(5)
+        await partition.wait_committed(5)
     assert partition.high_watermark == 5
     partition.append(batch(), now_ms=NOW_MS)
     partition.on_replica_fetch(2, 6, 2, broker_epoch=7)

@@ -240,16 +240,6 @@ def test_a_partition_with_one_replica_takes_writes_while_it_moves() -> None:
     assert not broker.partitions.find("clicks", 0).lacks_replicas
 
 
-@pytest.mark.parametrize(("replicas", "majority"), [(2, 2), (3, 2), (5, 3)])
-def test_fsync_durability_needs_a_majority_whatever_the_minimum(
-    replicas: int, majority: int
-) -> None:
-    nodes = tuple(range(1, replicas + 1))
-    for count in nodes:
-        broker = Broker(*nodes, isr=nodes[:count], needs_majority=True)
-        assert broker.partitions.find("clicks", 0).lacks_replicas == (count < majority)
-
-
 def test_a_setting_of_all_brokers_reaches_topics_that_this_one_only_follows() -> None:
     broker = Broker(OTHER, ME)
     broker.config = LogConfig(retention_ms=-1)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from flowlog.broker.storage.files import os_file_system
+from flowlog.base import durable_files
 from flowlog.broker.storage.written_logs import WRITTEN_LOGS
 from flowlog.cli.main import main
 
@@ -51,5 +51,5 @@ def _noting_size(sync: Callable[[Any], None]) -> Callable[[Any], None]:
 
 
 if __name__ == "__main__":
-    os_file_system._sync_data = _noting_size(os_file_system._sync_data)
+    durable_files._sync_data = _noting_size(durable_files._sync_data)
     sys.exit(main())

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from threading import Event
 from typing import Any, Final
 
-from flowlog.broker.storage.files import os_file_system
+from flowlog.base import durable_files
 from flowlog.cli.main import main
 
 SYNC_S: Final = float(os.environ.get("FLOWLOG_TEST_SYNC_S", "0.5"))
@@ -32,6 +32,6 @@ if __name__ == "__main__":
     _is_fast.set()
     signal.signal(signal.SIGUSR1, lambda *_: _is_fast.clear())
     signal.signal(signal.SIGUSR2, lambda *_: _is_fast.set())
-    os_file_system._sync_data = _slowed(os_file_system._sync_data)
+    durable_files._sync_data = _slowed(durable_files._sync_data)
     os.fsync = _slowed(os.fsync)
     sys.exit(main())

@@ -1,4 +1,4 @@
-"""Produce and Fetch requests that wait for replication or for records, as in Kafka's purgatory.
+"""Produce and Fetch requests that wait for the disk, for replication or for records, as in Kafka's purgatory.
 
 Such a *parked* request is woken by its partitions, and needs no asyncio task.
 
@@ -71,25 +71,36 @@ class Parked[R]:
 
 
 class ParkedProduce[R](Parked[R]):
-    """A write with acks=all: due once each of its batches is committed or has lost its leader."""
+    """A write that is due once each of its batches may be acknowledged, or has failed.
 
-    __slots__ = ("_pending",)
+    With acks=all a batch must be committed, and with acks=1 only kept by its leader.
+    """
 
-    def watch(self, appended: Iterable[tuple[Partition, int, object]]) -> bool:
-        """Wait for these partitions and end offsets; return False if there is no need to."""
+    __slots__ = ("_needs_all", "_pending")
+
+    def watch(self, appended: Iterable[tuple[Partition, int, object]], *, needs_all: bool) -> bool:
+        """Sync these partitions, and wait for their end offsets; return False if there is no need to."""
+        self._needs_all = needs_all
         self._pending = []
         for partition, end_offset, _ in appended:
-            if partition.is_led_here and partition.high_watermark < end_offset:
+            partition.start_flush()
+            if self._must_wait(partition, end_offset):
                 self._pending.append((partition, end_offset))
                 self._partitions.append(partition)
-                partition.watch(self)
+                if needs_all:
+                    partition.watch(self)
+                else:
+                    partition.watch_flushes(self)
         return bool(self._pending)
+
+    def _must_wait(self, partition: Partition, end_offset: int) -> bool:
+        reached = partition.high_watermark if self._needs_all else partition.kept_offset
+        return reached < end_offset and partition.is_led_here and partition.flush_error is None
 
     def on_readable(self, size_bytes: int) -> None:
         pending = self._pending
         while pending:
-            partition, end_offset = pending[-1]
-            if partition.is_led_here and partition.high_watermark < end_offset:
+            if self._must_wait(*pending[-1]):
                 return
             pending.pop()
         self.end_wait()

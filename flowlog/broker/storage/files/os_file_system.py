@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import errno
-import fcntl
 import os
 import shutil
 import stat
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 from queue import SimpleQueue
 from typing import Final
 
 from flowlog.base import file_locks
+from flowlog.base.durable_files import sync, sync_folder
 from flowlog.records.batch import Buffer
 
 from . import shared_pages
@@ -59,21 +59,6 @@ def _close_all() -> None:
 _FILE_MODE = 0o600
 _DIRECTORY_MODE = 0o700
 SPARE_DESCRIPTORS: Final = 16
-_sync_data = getattr(os, "fdatasync", os.fsync)
-_FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
-_UNSUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
-
-
-def _sync(fd: int, plain_sync: Callable[[int], None]) -> None:
-    """Sync to the disk itself. On macOS, fsync leaves the data in the drive's cache."""
-    if _FULL_SYNC is not None:
-        try:
-            fcntl.fcntl(fd, _FULL_SYNC)
-            return
-        except OSError as error:
-            if error.errno not in _UNSUPPORTED:  # Network file systems may have only fsync.
-                raise
-    plain_sync(fd)
 
 
 class OsFile:
@@ -135,7 +120,7 @@ class OsFile:
             return False
 
     def sync(self) -> None:
-        _sync(self._fd, _sync_data)
+        sync(self._fd, only_data=True)
 
     def close(self) -> None:
         os.close(self._fd)
@@ -256,6 +241,8 @@ class OsFiles:
         except OSError:
             if not os.path.isdir(path):
                 raise
+        else:
+            sync_folder(Path(parent))
 
     def is_open_to_others(self, path: str) -> bool:
         return bool(os.stat(path).st_mode & stat.S_IRWXO)
@@ -289,7 +276,7 @@ class OsFiles:
     def sync_dir(self, path: str) -> None:
         fd = self._open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            _sync(fd, os.fsync)
+            sync(fd)
         finally:
             os.close(fd)
 

@@ -16,6 +16,8 @@ from typing import Final
 
 import msgspec
 
+from flowlog.base.durable_files import make_folder, write_durably
+
 KEPT_COUNT: Final = 20
 
 
@@ -57,10 +59,8 @@ class WriterRecords:
         """Store a record, and delete the oldest ones. Does nothing if the folder cannot be written."""
         path = self._folder / f"{record.data_id}.json"
         with suppress(OSError, UnicodeError):
-            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            draft = path.with_suffix(".draft")
-            draft.write_bytes(msgspec.json.encode(record))
-            draft.replace(path)
+            make_folder(self._folder, 0o700)
+            write_durably(path, msgspec.json.encode(record))
             for old in self._paths()[:-KEPT_COUNT]:
                 old.unlink()
 
@@ -99,6 +99,5 @@ def blank_record(record_dir: Path) -> WriterRecord:
     """An empty record for the data that has this folder. The data gets an id if it has none."""
     path = record_dir.absolute() / "data-id"
     if not (path.exists() and path.read_text()):
-        record_dir.mkdir(parents=True, exist_ok=True)
-        path.write_text(uuid.uuid4().hex)
+        write_durably(path, uuid.uuid4().hex.encode())
     return WriterRecord(path.read_text(), str(path))

@@ -306,9 +306,7 @@ class DirectSender:
             try:
                 self._begin()
                 self._hand_over()
-                is_committed = self._producer.flush(is_over) and self._finish(
-                    entries, member, is_over
-                )
+                is_committed = self._finish(entries, member, is_over)
             except ClientError as error:
                 self._fail(error)
         if raised:
@@ -316,6 +314,8 @@ class DirectSender:
         return is_committed
 
     def _finish(self, offsets: Offsets, member: Any, give_up: GiveUp) -> bool:
+        if not self._producer.flush(give_up):
+            return False
         while offsets:
             try:
                 return self._commit_offsets(offsets, member, give_up)
@@ -518,19 +518,34 @@ class DirectTransactionalSender(DirectSender):
         return time.monotonic() + self._linger_s
 
     def _finish(self, offsets: Offsets, member: Any, give_up: GiveUp) -> bool:
+        """The offsets follow the last rows at once, so that the brokers sync both at the same time."""
+        producer = self._producer
+        if not producer.wait(producer.has_sent_all, give_up):
+            return False
         try:
             if offsets and not self._commit_offsets(offsets, member, give_up):
                 return False
-            if not self._producer.commit(give_up):
-                self._failure = self._producer.error
+        except ClientError as error:
+            if error is producer.error:  # A batch has failed meanwhile.
+                raise
+            self._refuse(error)
+        if not producer.flush(give_up):
+            return False
+        try:
+            if not producer.commit(give_up):
+                self._failure = producer.error
                 return False
         except ClientError as error:
-            self._producer.fail(error)
-            self._failure = CommitRefusedError(str(error))
-            self._note_refusal(error)
-            raise self._failure from None
+            self._refuse(error)
         self._end()
         return True
+
+    def _refuse(self, error: ClientError) -> NoReturn:
+        """Give up the transaction, which a coordinator has refused."""
+        self._producer.fail(error)
+        self._failure = CommitRefusedError(str(error))
+        self._note_refusal(error)
+        raise self._failure from None
 
     def _send_offsets(self, offsets: Offsets, membership: Membership, give_up: GiveUp) -> bool:
         return self._producer.send_offsets(offsets, membership, give_up)

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from flowlog.broker.storage.files import os_file_system
+from flowlog.base import durable_files
 from flowlog.broker.storage.files.file_system import replace_file
 from flowlog.broker.storage.files.os_file_system import OsFiles
 
@@ -18,15 +18,21 @@ F_FULLFSYNC = 51
 @pytest.fixture
 def macos(monkeypatch: pytest.MonkeyPatch) -> Mock:
     system = Mock()
-    monkeypatch.setattr(os_file_system, "_FULL_SYNC", F_FULLFSYNC, raising=False)
-    monkeypatch.setattr(os_file_system, "fcntl", system)
-    monkeypatch.setattr(os_file_system, "_sync_data", system.fsync)
-    monkeypatch.setattr(os_file_system.os, "fsync", system.fsync)
+    monkeypatch.setattr(durable_files, "_FULL_SYNC", F_FULLFSYNC, raising=False)
+    monkeypatch.setattr(durable_files, "fcntl", system)
+    monkeypatch.setattr(durable_files, "_sync_data", system.fsync)
+    monkeypatch.setattr(durable_files.os, "fsync", system.fsync)
     return system
 
 
 def test_a_file_and_its_directory_are_fully_synced(macos: Mock, tmp_path: Path) -> None:
     replace_file(OsFiles(), f"{tmp_path}/file", b"data")
+    assert [call.args[1] for call in macos.fcntl.call_args_list] == [F_FULLFSYNC] * 2
+    macos.fsync.assert_not_called()
+
+
+def test_a_file_outside_the_broker_is_fully_synced_too(macos: Mock, tmp_path: Path) -> None:
+    durable_files.write_durably(tmp_path / "file", b"data")
     assert [call.args[1] for call in macos.fcntl.call_args_list] == [F_FULLFSYNC] * 2
     macos.fsync.assert_not_called()
 

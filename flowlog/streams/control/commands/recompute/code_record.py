@@ -7,13 +7,13 @@ A *recompute* deletes an app's state after its code or files have changed, and p
 
 from __future__ import annotations
 
-import os
 import threading
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from flowlog.base.durable_files import write_durably
 from flowlog.streams.stored.kept_results import KeptResults
 
 _UPDATING: Final = threading.Lock()
@@ -78,13 +78,7 @@ class RecordFile:
             self.write(msgspec.structs.replace(self.read() or CodeRecord(), **fields))
 
     def write(self, record: CodeRecord) -> None:
-        self._path.parent.mkdir(parents=True, exist_ok=True)
-        draft = self._path.with_suffix(".draft")
-        with draft.open("wb") as file:
-            file.write(msgspec.json.encode(record))
-            file.flush()
-            os.fsync(file.fileno())
-        draft.replace(self._path)
+        write_durably(self._path, msgspec.json.encode(record))
 
 
 def has_unfinished(folder: Path) -> bool:

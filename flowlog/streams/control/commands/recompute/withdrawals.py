@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from flowlog.base.durable_files import write_durably
 from flowlog.streams.connectors.corrections import CorrectedSource, missing_names
 from flowlog.streams.control.commands.driver import PlannedCommand
 from flowlog.streams.control.logs.erasure_log import ErasureLog
@@ -45,10 +46,7 @@ class Withdrawals:
             self._write({source: names for source, names in stored if done.get(source) != names})
 
     def _write(self, names: Mapping[str, Sequence[str]]) -> None:
-        self._path.parent.mkdir(parents=True, exist_ok=True)
-        draft = self._path.with_suffix(".withdrawing")
-        draft.write_bytes(msgspec.json.encode(names))
-        draft.replace(self._path)
+        write_durably(self._path, msgspec.json.encode(names))
 
 
 def prepare_withdrawal(
