@@ -4,7 +4,7 @@ The peer is a bare request and transactional reply by confluent-kafka on the sam
 its own as the worker is. The three kinds of request take turns, with a pause between them.
 
 `--postgres` adds the commands per second of the `eventsourcing` package on PostgreSQL, with the best of
-several pool sizes. Neither server waits for the disk before it acknowledges.
+several pool sizes. Both servers sync before they acknowledge.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ def _peer_commands_per_s(pool_sizes: Sequence[int], each: int) -> float:
     from tests.servers.postgres import PostgresServer
 
     program = python_with(PEER), Path(__file__).with_name("eventsourcing_program.py")
-    with PostgresServer({"synchronous_commit": "off"}) as server:
+    with PostgresServer() as server:
         runs = ((*program, server.port, size, CALLERS, each) for size in pool_sizes)
         return max(float(subprocess.check_output([*map(str, run)])) for run in runs)
 

@@ -116,12 +116,23 @@ class BaselineServer(FlowlogServer):
 class FlowlogCluster:
     """Several brokers with copies of everything on three of them."""
 
-    name = "flowlog"
-
-    def __init__(self, count: int) -> None:
+    def __init__(
+        self,
+        count: int,
+        name: str = "flowlog",
+        *,
+        module: str = "flowlog",
+        properties: Mapping[str, str] | None = None,
+    ) -> None:
+        self.name = name
         self._folder = tempfile.TemporaryDirectory(prefix="flowlog-bench-")
         _compile_as_installers_do()
-        self._cluster = ClusterProcess(Path(self._folder.name), _PROPERTIES, count=count)
+        self._cluster = ClusterProcess(
+            Path(self._folder.name),
+            {**_PROPERTIES, **(properties or {})},
+            count=count,
+            module=module,
+        )
 
     @property
     def port(self) -> int:

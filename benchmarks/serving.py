@@ -2,7 +2,7 @@
 
 The callers are tasks of one asyncio process, and each waits for its answer before it calls again. The
 broker, the worker and PostgreSQL have their own processes. PostgreSQL gets ten connections, and a command
-is a transaction that updates a row and inserts an event. Neither server waits for the disk. The two take
+is a transaction that updates a row and inserts an event. Both servers sync before they answer. The two take
 turns, figures are medians of the rounds, and every answer is checked.
 
 `--flood` measures instead how fast the worker gets through a backlog, alone and beside 100 callers.
@@ -111,7 +111,7 @@ class Postgres:
         assert await cursor.fetchone() == (self._balances[key],)
 
 
-async def _call_during(call: Call, caller_count: int, period: Awaitable[object]) -> Measured:
+async def call_during(call: Call, caller_count: int, period: Awaitable[object]) -> Measured:
     """Keep the callers busy until `period` is over. Each has keys of its own."""
     call_count = 0
     started_s = time.perf_counter()
@@ -136,9 +136,9 @@ async def _compare(
     """The cells of a row: both rates, and the median of the rounds' ratios."""
     rates: dict[Call, list[float]] = {own: [], peer: []}
     for call in rates:  # This opens connections, and prepares statements.
-        await _call_during(call, caller_count, asyncio.sleep(turn_s / 2))
+        await call_during(call, caller_count, asyncio.sleep(turn_s / 2))
     for call in list(rates) * round_count:
-        measured = await _call_during(call, caller_count, asyncio.sleep(turn_s))
+        measured = await call_during(call, caller_count, asyncio.sleep(turn_s))
         rates[call].append(measured.rate)
     ratios = [ours / theirs for ours, theirs in zip(rates[own], rates[peer], strict=True)]
     return [report.median_text(figures) for figures in (rates[own], rates[peer], ratios)]
@@ -177,7 +177,7 @@ async def _work_off(producer: Producer, own: Flowlog, size: int, caller_count: i
             while await visits.get("home") != expected:  # noqa: ASYNC110 - another process counts
                 await asyncio.sleep(0.05)
 
-    return await _call_during(own.look_up, caller_count, wait_for_count())
+    return await call_during(own.look_up, caller_count, wait_for_count())
 
 
 async def _beside_flood(bootstrap: str, round_count: int, size: int) -> str:
@@ -209,16 +209,27 @@ class RunningApp(NamedTuple):
 
 
 @contextmanager
-def _running_app() -> Iterator[RunningApp]:
-    """Start a broker and a worker."""
-    with tempfile.TemporaryDirectory() as folder, BrokerProcess(Path(folder, "data")) as broker:
+def running_worker(bootstrap: str) -> Iterator[int]:
+    """Start a worker of the app, and yield its process id."""
+    with tempfile.TemporaryDirectory() as folder:
         command = [sys.executable, "-m", "flowlog", "worker", serving_app.__file__]
-        command += ["-b", broker.bootstrap, "--http", "127.0.0.1:0", "--state-dir", f"{folder}/s"]
+        command += ["-b", bootstrap, "--http", "127.0.0.1:0", "--state-dir", folder]
         with subprocess.Popen(command, stderr=subprocess.DEVNULL) as worker:
             try:
-                yield RunningApp(broker.bootstrap, {"worker": worker.pid, "broker": broker.pid})
+                yield worker.pid
             finally:
                 worker.terminate()
+
+
+@contextmanager
+def _running_app() -> Iterator[RunningApp]:
+    """Start a broker and a worker."""
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        BrokerProcess(Path(folder, "data")) as broker,
+        running_worker(broker.bootstrap) as worker_pid,
+    ):
+        yield RunningApp(broker.bootstrap, {"worker": worker_pid, "broker": broker.pid})
 
 
 async def _command_costs(
@@ -236,7 +247,7 @@ async def _command_costs(
             await asyncio.sleep(pause_s)
 
     before_s = {name: cpu_seconds(pid) for name, pid in pids.items()}
-    measured = await _call_during(timed_deposit, caller_count, asyncio.sleep(turn_s))
+    measured = await call_during(timed_deposit, caller_count, asyncio.sleep(turn_s))
     used_s = {name: cpu_seconds(pid) - before_s[name] for name, pid in pids.items()}
     used_s["all three"] = sum(used_s.values())
     figures = {"median wait, ms": median(waits_s) * 1000}
@@ -316,7 +327,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             print(asyncio.run(_beside_flood(bootstrap, round_count, size)))
             return
         turn_s = 0.05 if options.quick else 0.6
-        with PostgresServer({"fsync": "off", "synchronous_commit": "off"}) as server:
+        with PostgresServer() as server:
             print(asyncio.run(_beside_postgres(bootstrap, server.url, round_count, turn_s)))
 
 

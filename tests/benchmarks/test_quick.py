@@ -107,12 +107,13 @@ def test_the_benchmark_of_the_console_prints_its_table() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.thorough
-def test_the_group_commit_benchmark_prints_its_ratio() -> None:
-    table = _run("benchmarks.group_commit")
+def test_the_durability_benchmark_prints_its_ratios() -> None:
+    table = _run("benchmarks.durability")
 
-    assert "| 50 beside 1 |" in table
-    for line in ("flowlog", "flowlog, a sync 2 ms slower"):
+    assert "| default (fsync) | replicated | ratio |" in table
+    for line in ("commands, 100 callers", "stream job q1"):
         assert f"| {line} |" in table
+    assert "syncs in a row" in table
 
 
 @pytest.mark.e2e

@@ -92,8 +92,7 @@ class Shop:
         self.acknowledged = set()
         self._sent_count = 0
         self.broker = stack.enter_context(BrokerProcess(disk.path / "broker", properties))
-        # The name puts the state on the disk, and the log beside it.
-        self.worker = WorkerProcess(str(app), self.broker.bootstrap, app.parent, "disk/state", {})
+        self.worker = WorkerProcess(str(app), self.broker.bootstrap, disk.path, "state", {})
         stack.enter_context(closing(self.worker))
         self.worker.start()
 
@@ -134,7 +133,7 @@ class Shop:
 
     def stored(self):
         """The ids in the input topic."""
-        command = ["export", "sales", "-b", self.broker.bootstrap, "-o", "jsonl"]
+        command = ["export", "sales", "-b", self.broker.bootstrap]
         return [json.loads(line)["id"] for line in flowlog(*command).splitlines()]
 
 
@@ -162,7 +161,7 @@ def test_a_broker_a_worker_and_its_sinks_lose_nothing_in_a_crash_of_the_machine(
             "exact",
             explain=shop.worker.log,
         )
-        rows = shop.worker.ask("/v1/tables/totals")["rows"]
+        rows = shop.worker.ask("/v1/tables/totals")["entries"]
         assert {row["key"]: row["value"]["total"] for row in rows} == totals_of(stored)
 
 
