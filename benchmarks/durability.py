@@ -33,6 +33,8 @@ from benchmarks.streams.jobs import QUERIES
 from flowlog.base.durable_files import sync
 
 SLOW_SYNC_MS: Final = 50
+IDLE_S: Final = 1.0
+"""After a command the worker commits its time once more, which has ended by then."""
 BULK_BYTES_PER_S: Final = 100_000_000
 DEADLINE_S: Final = 600.0
 
@@ -86,7 +88,7 @@ class Side:
             waits_ms = []
             async with app.connect(self.bootstrap):
                 for _ in range(count + 2):
-                    await asyncio.sleep(6 * SLOW_SYNC_MS / 1000)
+                    await asyncio.sleep(IDLE_S)
                     started_s = time.perf_counter()
                     await self._calls.deposit("customer-0")
                     waits_ms.append((time.perf_counter() - started_s) * 1000)
