@@ -2,6 +2,7 @@
 
 Kafka takes part when `--kafka-script` or FLOWLOG_KAFKA_SCRIPT names a script that starts one
 (`start`, `stop`, `wipe`, with PORT, PROFILE and NODES in the environment); otherwise flowlog runs alone.
+Kafka does not sync before it acknowledges, so beside it flowlog runs with both durabilities.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from benchmarks import report
 from benchmarks.loads import LOADS
 from benchmarks.loads.load import FULL, QUICK, Load, Part, Size
 from benchmarks.loads.warming import warm_up
-from benchmarks.results import Results
+from benchmarks.results import UNSYNCED, Results
 from benchmarks.secure import SecuredServer
 from benchmarks.servers import (
     KAFKA_PORT,
@@ -150,10 +151,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _servers(options: argparse.Namespace) -> list[Server]:
     count = options.brokers
-    servers: list[Server] = [
-        FlowlogCluster(count) if count > 1 else FlowlogServer(processes=options.processes)
-    ]
+
+    def flowlog(name: str, properties: dict[str, str]) -> Server:
+        if count > 1:
+            return FlowlogCluster(count, name, properties=properties)
+        return FlowlogServer(name, processes=options.processes, properties=properties)
+
+    servers = [flowlog("flowlog", {})]
     if options.kafka_script:
+        servers.append(flowlog(UNSYNCED, {"durability": "replicated"}))
         port = options.kafka_port or free_port(KAFKA_PORT)
         servers.append(KafkaServer(Path(options.kafka_script), port, nodes=count))
     if options.baseline:

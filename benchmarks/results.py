@@ -8,6 +8,8 @@ from statistics import median
 
 from benchmarks import report
 
+UNSYNCED = "flowlog, replicated"
+"""The name of a broker with `durability=replicated`, which syncs as little as Apache Kafka."""
 _PER_RECORD = ("rec/s", "req/s")
 
 
@@ -45,6 +47,13 @@ class Results:
 
     def __init__(self, servers: Sequence[str]) -> None:
         self._servers = servers
+        first, *others = servers
+        peers = [other for other in others if other != UNSYNCED]
+        self._ratios = {f"times better than {peer}": (first, peer) for peer in peers}
+        if UNSYNCED in others:
+            self._ratios |= {
+                f"replicated, times better than {peer}": (UNSYNCED, peer) for peer in peers
+            }
         self._areas: dict[str, dict[str, Line]] = {}
 
     def add(
@@ -74,7 +83,7 @@ class Results:
 
     def tables(self) -> Iterator[tuple[str, str]]:
         """The title and the Markdown table of each area."""
-        head = ["", *self._servers, *(f"times better than {other}" for other in self._servers[1:])]
+        head = ["", *self._servers, *self._ratios]
         head += [f"CPU {server}" for server in self._servers]
         head += [f"memory {server}" for server in self._servers]
         for area, lines in self._areas.items():
@@ -84,10 +93,9 @@ class Results:
             yield area, report.markdown([head[at] for at in used], kept)
 
     def _row(self, line: Line) -> list[str]:
-        first, *others = self._servers
         cells = [line.cells.get(server, Cell()) for server in self._servers]
         row = [line.name, *(report.median_text(cell.values, line.unit) for cell in cells)]
-        row += [line.times_better(first, other) for other in others]
+        row += [line.times_better(*pair) for pair in self._ratios.values()]
         row += [report.median_text(cell.cpu, _cpu_unit(line)) for cell in cells]
         return row + [report.median_text(cell.memory_mb, "MB") for cell in cells]
 

@@ -43,8 +43,7 @@ def run_seed(seed: int, *, is_verbose: bool = False) -> int:
     """Return the number of steps. Raises the first broken promise."""
     world, plan = World(seed), Random(f"plan {seed % PLAN_COUNT}")
     properties = {**PROPERTIES, "min.insync.replicas": plan.choice("1222")}
-    if plan.random() < 0.2:
-        properties["durability"] = "fsync"
+    properties["durability"] = "fsync" if plan.random() < 0.2 else "replicated"
     if plan.random() < 0.3:
         properties["metadata.log.max.record.bytes.between.snapshots"] = "4096"
     count, voter_count = plan.choice(((4, 1), (4, 1), (4, 1), (5, 1), (4, 3), (5, 3)))
