@@ -286,7 +286,7 @@ async def test_full_segments_are_flushed_and_their_end_is_noted(
     """So that recovery has to look at the last ones only, whatever happens to the broker."""
     monkeypatch.setattr("flowlog.broker.maintenance.housekeeping.FLUSH_CHECK_MS", 20)
     async with (
-        Broker(data_dir=tmp_path) as broker,
+        Broker(data_dir=tmp_path, properties={"durability": "replicated"}) as broker,
         await RawClient.connect(broker.bootstrap) as client,
     ):
         await create(client, "a", segment_bytes="3000")

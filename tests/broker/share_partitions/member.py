@@ -164,6 +164,9 @@ class Jobs:
         at_ms = self.now_ms if at_ms is None else at_ms
         batch = build_batch([Record(None, value, (), at_ms) for value in values], **fields)
         self.partition.append(batch, now_ms=self.now_ms)
+        if self.partition.log.flusher.must_flush_before_ack:
+            self.partition.log.flush()
+            self.partition.start_flush()  # It finds the records on disk.
 
     async def delete_topic(self) -> None:
         m = messages.delete_topics.request

@@ -11,9 +11,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Generator, Iterable
 from time import monotonic
-from typing import Any
+from typing import Any, Final
 
 from flowlog.broker.replication.partition import Partition
+
+DISK_CHECK_S: Final = 0.05
 
 
 class Parked[R]:
@@ -49,6 +51,10 @@ class Parked[R]:
         if self.on_due is not None:
             self.on_due()
             self.on_due = None
+
+    def seconds_left(self) -> float:
+        """How much longer it may wait."""
+        return self.deadline_s - monotonic()
 
     def end_after_passes(self, count: int) -> None:
         """End the wait once the event loop has polled its sockets so many more times."""
@@ -92,6 +98,14 @@ class ParkedProduce[R](Parked[R]):
                 else:
                     partition.watch_flushes(self)
         return bool(self._pending)
+
+    def seconds_left(self) -> float:
+        """The timeout is for followers, as in Kafka. This broker's own disk is always waited for."""
+        needs_disk = any(
+            partition.kept_offset < end_offset and self._must_wait(partition, end_offset)
+            for partition, end_offset in self._pending
+        )
+        return max(super().seconds_left(), DISK_CHECK_S * needs_disk)
 
     def _must_wait(self, partition: Partition, end_offset: int) -> bool:
         reached = partition.high_watermark if self._needs_all else partition.kept_offset
@@ -169,8 +183,8 @@ class ParkedWaiter:
         self.close()
         if self._parked is None:
             return
-        self._timer_s = self._parked.deadline_s
-        left_s = self._timer_s - monotonic()
+        left_s = self._parked.seconds_left()
+        self._timer_s = monotonic() + left_s
         if left_s > 0:  # uvloop rounds to milliseconds, and would call back too early.
             self._timer = self._loop.call_later(left_s + 0.001, self._check_deadline)
         else:
