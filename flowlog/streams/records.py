@@ -68,6 +68,16 @@ class Rec(Generic[Key, Value_co]):  # noqa: UP046 - type checkers would infer th
         self.headers = headers
 
 
+class EncodedRec(Rec[Any, Any]):
+    """A source's record, with the bytes to store for its value. They may hold more than the value."""
+
+    __slots__ = ("encoded",)
+
+    def __init__(self, record: Rec[Any, Any], encoded: bytes) -> None:
+        super().__init__(record.value, record.key, record.timestamp_ms, record.headers)
+        self.encoded = encoded
+
+
 def rec[V, K](
     value: V,
     *,

@@ -43,10 +43,12 @@ def webhook[V](
     """A source that takes one record with each POST to this path of any worker's HTTP port.
 
     At least once: it answers 204 only after the record is committed, so a sender that tries again
-    loses nothing. Without `secret` or `verify`, senders need the port's token, if it has one.
+    loses nothing. Without `secret` or `verify`, senders need the port's token or a login, if it
+    asks for one.
 
     Args:
-        value: the type of the body: JSON for a class, or `str` or `bytes` as it is.
+        value: the type of the body: JSON for a class, or `str` or `bytes` as it is. The record also
+            has the JSON's fields that the class does not declare.
         key: gives a value's key.
         secret: what senders put in `Authorization: Bearer`, or sign the body with.
         signature: the header with the body's HMAC-SHA256, in hex or base64, perhaps after `sha256=`.
@@ -111,7 +113,7 @@ class Webhook:
         else:
             yield Diagnosis(
                 "warning",
-                f"anyone may {self.info.description}, unless the workers' HTTP port has a token",
+                f"anyone may {self.info.description}, unless the workers' HTTP port asks for a login",
                 "pass secret= or verify=",
             )
 

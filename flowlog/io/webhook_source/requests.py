@@ -20,9 +20,11 @@ from starlette.types import Receive, Scope, Send
 from flowlog.base.logs import RARELY, shortened
 from flowlog.io.reading.decimals import finite_decoder
 from flowlog.streams.connectors.protocols import Chunk
-from flowlog.streams.records import Rec, rec
+from flowlog.streams.records import EncodedRec, Rec, rec
 from flowlog.streams.runtime.connectors.bad_rows import NOT_THE_ROW
 from flowlog.streams.serdes.serde import Serde
+
+from .whole_body import with_all_fields
 
 if TYPE_CHECKING:
     from . import Webhook
@@ -163,13 +165,14 @@ class Inbox:
                 raise ValueError("it is null")
             if self._hook.key is not None and not isinstance(key := self._hook.key(value), str):
                 raise TypeError(f"its key is {type(key).__name__}, not str")
-            size_bytes = len(self._serde.encode(value)) + len(key.encode())
+            stored = with_all_fields(body, value, self._serde)
+            size_bytes = len(stored) + len(key.encode())
         except NOT_THE_ROW:
             raise
         except Exception as error:  # A serde may raise anything on invalid input.
             raise _RefusedError(400, f"the body is not a record: {error}") from None
         self._check_size(size_bytes)
-        return rec(value) if self._hook.key is None else rec(value, key=key)
+        return EncodedRec(rec(value) if self._hook.key is None else rec(value, key=key), stored)
 
     def _check_size(self, size_bytes: int) -> None:
         if size_bytes > self._hook.max_bytes:

@@ -258,7 +258,7 @@ class _SourceProbe:
         with closing(self.source.read(replace(self.run(), is_resync=is_resync))) as chunks:
             for chunk in chunks:
                 values = (
-                    record.value if type(record) is Rec else record for record in chunk.records
+                    record.value if isinstance(record, Rec) else record for record in chunk.records
                 )
                 self.numbers += (
                     self._number(value)

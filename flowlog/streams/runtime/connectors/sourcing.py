@@ -34,7 +34,7 @@ from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.control.logs.type_log import SourceTypePublisher
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import OUT_KEY, OUT_VALUE, CommitRefusedError, Output, OutRow, Work
-from flowlog.streams.records import UNSET, Rec, Tombstone
+from flowlog.streams.records import UNSET, EncodedRec, Rec, Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.graph.connectors import DeclaredSource
 
@@ -276,18 +276,22 @@ class _SourceWriter:
         for record in chunk.records:
             key = None
             try:
-                if type(record) is not Rec:
+                if not isinstance(record, Rec):
                     rows.append((None, encode(record), now_ms, None, None))
                     continue
                 key = None if record.key is UNSET or record.key is None else encode_key(record.key)
                 value = record.value
-                encoded = None if value is None or value is Tombstone else encode(value)
+                encoded: bytes | None
+                if type(record) is EncodedRec:
+                    encoded = record.encoded
+                else:
+                    encoded = None if value is None or value is Tombstone else encode(value)
                 at_ms = now_ms if record.timestamp_ms is None else record.timestamp_ms
                 rows.append((key, encoded, at_ms, record.headers, None))
             except NOT_THE_ROW:
                 raise
             except Exception as error:  # A serde may raise anything on a value of another type.
-                value = record.value if type(record) is Rec else record
+                value = record.value if isinstance(record, Rec) else record
                 bad_rows.append(BadRow(error, _place(chunk, key), ascii(value).encode(), key))
         return rows
 
