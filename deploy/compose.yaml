@@ -32,7 +32,7 @@ services:
 
   worker:
     <<: *flowlog
-    command: [worker, /app/wordcount.py, --state-dir, /var/lib/flowlog/state, --http, "0.0.0.0:6066"]
+    command: [worker, /app/wordcount.py, --insecure, --state-dir, /var/lib/flowlog/state, --http, "0.0.0.0:6066"]
     environment:
       FLOWLOG_BOOTSTRAP: broker:19092
       FLOWLOG_HTTP_ALLOW_HOSTS: worker

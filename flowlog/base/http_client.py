@@ -77,6 +77,8 @@ class HttpClient:
         self._connection.response_class = HttpResponse
         self._connection.auto_open = False  # That would connect without TLS.
         self._is_used = False
+        self.accepted_login: tuple[object, str] | None = None
+        """Who has logged in on this connection, and with which header. A new connection has none."""
 
     def connect(self) -> str:
         """Connect unless the last connection is still open; return the server's IP address."""
@@ -84,6 +86,10 @@ class HttpClient:
             self.close()
             self._open()
         return str(self._connection.sock.getpeername()[0])
+
+    @property
+    def port(self) -> int:
+        return self._connection.port
 
     def is_open(self) -> bool:
         """Whether there is a connection that the server has not closed. Ask between requests."""
@@ -104,6 +110,7 @@ class HttpClient:
     def _open(self) -> None:
         connection = self._connection
         self._is_used = False
+        self.accepted_login = None
         connection.connect()
         if self._tls:
             connection.sock = self._tls.wrap_socket(

@@ -15,7 +15,7 @@ from flowlog.base.ports import is_loopback
 from flowlog.base.text_values import parse_duration
 from flowlog.config.file import ConfigFile, load_config, prefixed_variables
 from flowlog.config.secrets import read_secret
-from flowlog.config.sections import HttpSettings, http_settings
+from flowlog.config.sections import ClusterLogin, HttpSettings, http_settings
 from flowlog.errors import ConfigError
 
 from .properties import ALIASES, COMMON, SECRET_FILES, exists
@@ -167,8 +167,8 @@ def _with_secrets(properties: dict[str, Any]) -> dict[str, Any]:
 
 
 def with_own_login(http: HttpSettings, properties: Mapping[str, Any]) -> HttpSettings:
-    """Add the client's login to the settings, if the HTTP ports take personal logins."""
-    if not http.has_personal_logins:
+    """Add the client's login to the settings, if an HTTP port may ask for it."""
+    if not (http.has_personal_logins or (not http.logins and _has_login(properties))):
         return http
     return replace(
         http,
@@ -180,6 +180,11 @@ def with_own_login(http: HttpSettings, properties: Mapping[str, Any]) -> HttpSet
 def names_login(properties: Mapping[str, Any], file: ConfigFile) -> bool:
     """Whether these properties, the environment or the file name a login. It reads no secret."""
     return _has_login(_overridden(_configured(file), properties))
+
+
+def configured_login(properties: Mapping[str, Any], file: ConfigFile) -> ClusterLogin:
+    """How these properties, the environment and the file log in. It reads no secret."""
+    return ClientSettings(properties=_overridden(_configured(file), properties)).login
 
 
 def _has_login(properties: Mapping[str, Any]) -> bool:

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from flowlog.base.logs import Sparingly
 from flowlog.config.file import suggestion
 from flowlog.config.secrets import without_secrets
-from flowlog.config.sections import HttpSettings
+from flowlog.config.sections import ClusterLogin, HttpSettings
 from flowlog.errors import ConfigError
 
 from .errors import AUTH_FAILED, code_of
@@ -49,6 +49,7 @@ _LEADING_NUMBER: Final = re.compile(r"[+-]?[0-9]+")
 _WITH_UNIT: Final = re.compile(r"([0-9.]+)\s*[A-Za-z]+")
 _WITHIN_TRANSACTION: Final = ("socket.timeout.ms", "message.timeout.ms", "delivery.timeout.ms")
 """librdkafka refuses any that is longer than the transaction's timeout."""
+_CERTIFICATES: Final = ("ssl.certificate.location", "ssl.certificate.pem", "ssl.keystore.location")
 _PROPERTY_HINT: Final = "-X takes librdkafka's properties, as in -X security.protocol=ssl"
 _options_by_bootstrap: Final[dict[str, str]] = {}
 
@@ -147,6 +148,11 @@ class ClientSettings:
     stored_tables: tuple[StoredTable, ...] = ()
     """The tables of a data folder on which no worker runs."""
 
+    def __post_init__(self) -> None:
+        """Tell `http` of the login, so that no port of these settings is weaker than it."""
+        if self.http.cluster_login != (login := self.login):
+            object.__setattr__(self, "http", replace(self.http, cluster_login=login))
+
     def __repr__(self) -> str:
         return f"ClientSettings({self.bootstrap!r}, {without_secrets(self.properties)})"
 
@@ -167,6 +173,14 @@ class ClientSettings:
         if self.protocol.startswith("sasl"):
             return self.properties.get("sasl.username", "")
         return "ANONYMOUS" if self.protocol == "plaintext" else ""
+
+    @property
+    def login(self) -> ClusterLogin:
+        """How this client logs in; "" if it is anonymous."""
+        if self.protocol.startswith("sasl"):
+            return "" if self.lacks_user else "sasl"
+        has_certificate = any(map(self.properties.get, _CERTIFICATES))
+        return "certificate" if self.protocol == "ssl" and has_certificate else ""
 
     @property
     def lacks_user(self) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from flowlog.errors import ConfigError
 
@@ -31,11 +31,15 @@ HTTP_VARIABLES: Final = {
     "server_name": "FLOWLOG_HTTP_SERVER_NAME",
     "allow_hosts": "FLOWLOG_HTTP_ALLOW_HOSTS",
     "worker": "FLOWLOG_HTTP",
+    "insecure": "FLOWLOG_HTTP_INSECURE",
 }
 TOKEN_LENGTH_MIN: Final = 16
 _TOKENS: Final = (("token", "token_file"), ("metrics_token", "metrics_token_file"))
 _LOGINS: Final = ("token", "cluster")
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
+
+ClusterLogin = Literal["", "sasl", "certificate"]
+"""How a process logs in to the cluster; "" if it does not."""
 
 
 class Default(str):
@@ -66,9 +70,7 @@ def worker_settings(file: ConfigFile, given: WorkerSettings) -> WorkerSettings:
         ConfigError: an unknown key, or an invalid value.
     """
     found = _values(file, "worker", WORKER_VARIABLES, paths=("state_dir",))
-    standbys = _BOOLEANS.get(found.get("standbys", "false").lower())
-    if standbys is None:
-        raise ConfigError(f"standbys must be true or false, not {found['standbys']!r}")
+    standbys = _boolean(found, "standbys")
     http = given.http
     if isinstance(http, Default):
         http = found.get("http", str(http)) or None
@@ -100,6 +102,10 @@ class HttpSettings:
     metrics_token_file: str = ""
     logins: str = ""
     """With "cluster", people also log in as users of the cluster."""
+    insecure: bool = False
+    """Without a token, ports ask for no login, wherever they listen."""
+    cluster_login: ClusterLogin = field(default="", compare=False)
+    """`ClientSettings` sets it. It is no key of the file."""
     own_login: Callable[[], str] | None = field(default=None, repr=False, compare=False)
     """Gives the user's login to the cluster as an Authorization header. It is no key of the file."""
     names_login: Callable[[], bool] | None = field(default=None, repr=False, compare=False)
@@ -116,6 +122,21 @@ class HttpSettings:
     @property
     def has_token(self) -> bool:
         return bool(self.token or self.token_file)
+
+    @property
+    def needs_own_token(self) -> bool:
+        """Whether the process's ports ask for a login only because it has one to the cluster."""
+        return bool(self.cluster_login) and not (self.has_token or self.insecure)
+
+    @property
+    def asks_for_login(self) -> bool:
+        return self.has_token or self.needs_own_token
+
+    @property
+    def admits_users(self) -> bool:
+        """Whether the process's ports let the cluster's users log in, and follow their ACLs."""
+        by_default = self.needs_own_token and self.cluster_login == "sasl" and not self.logins
+        return self.has_personal_logins or by_default
 
     @property
     def scheme(self) -> str:
@@ -164,6 +185,7 @@ def http_settings(file: ConfigFile) -> HttpSettings:
     """
     paths = ("token_file", "metrics_token_file", "certificate", "key", "ca")
     values: dict[str, Any] = _values(file, "http", HTTP_VARIABLES, paths=paths)
+    values["insecure"] = _boolean(values, "insecure")
     found = HttpSettings(**values)
     for key, file_key in _TOKENS:
         if getattr(found, key) and getattr(found, file_key):
@@ -172,6 +194,13 @@ def http_settings(file: ConfigFile) -> HttpSettings:
         raise ConfigError(f'logins in [http] must be "token" or "cluster", not {found.logins!r}')
     if found.key and not found.certificate:
         raise ConfigError("[http] has a key, but no certificate")
+    return found
+
+
+def _boolean(values: Mapping[str, str], key: str) -> bool:
+    found = _BOOLEANS.get(values.get(key, "false").lower())
+    if found is None:
+        raise ConfigError(f"{key} must be true or false, not {values[key]!r}")
     return found
 
 

@@ -103,7 +103,7 @@ class Console:
             "version": flowlog.__version__,
             "bootstrap": settings.bootstrap,
             "allows_changes": self._endpoints.allows_changes(request),
-            "has_login": settings.http.has_token,
+            "has_login": settings.http.asks_for_login,
             "user": caller.user or None,
             "is_connected": sample is not None,
             "late_seconds": late_s,

@@ -39,7 +39,7 @@ class Contexts:
         self.settings = settings = replace(settings, http=settings.http.without_login())
         self._workers = workers
         self._schemas = schemas
-        self._own = Person(settings) if settings.http.has_personal_logins else UNRESTRICTED
+        self._own = Person(settings) if settings.http.admits_users else UNRESTRICTED
         self._open: dict[Actor, Context] = {}
         self._lock = threading.Lock()
         self._is_closed = False

@@ -13,7 +13,7 @@ from base64 import b64encode
 from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from contextlib import closing, suppress
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 import msgspec
@@ -27,6 +27,9 @@ from flowlog.errors import ConfigError
 from .errors import Refusal, RefusedError, RegistryError
 from .schemas import Reference, Resolved, Schema, resolve
 from .waiting import Pending, this_thread
+
+if TYPE_CHECKING:
+    from flowlog.base.http_client import HttpResponse
 
 log: Final = logging.getLogger("flowlog.registry")
 
@@ -206,12 +209,13 @@ class Registry:
         headers = self._headers(url) | ({"Authorization": login} if login else {})
         try:
             client = HttpClient(url, tls, timeout_s=timeout_s)
-            with closing(client), client.request(method, target, encoded, headers) as response:
-                status = response.status
-                answer = response.read(RESPONSE_BYTES_MAX)
-                challenge = response.getheader("www-authenticate") or ""
+            with closing(client):
+                peer = client.connect()
+                with client.request(method, target, encoded, headers) as response:
+                    status = response.status
+                    answer = response.read(RESPONSE_BYTES_MAX)
             lacks_login = status == 401 and "Authorization" not in headers
-            if lacks_login and (login := self._login_for(url, challenge)):
+            if lacks_login and (login := self._login_for(url, response, peer, client.port)):
                 return self._exchange(url, path, body, login)
             return status, answer
         except ssl.SSLCertVerificationError as error:
@@ -222,7 +226,7 @@ class Registry:
         except OSError as error:
             raise _unavailable(url, str(error) or type(error).__name__) from None
 
-    def _login_for(self, url: SplitResult, challenge: str) -> str:
+    def _login_for(self, url: SplitResult, response: HttpResponse, peer: str, port: int) -> str:
         """The header with which to repeat a request that had no login; "" for none."""
         return ""
 
@@ -262,18 +266,22 @@ class _PersonalRegistry(Registry):
     It sends the cluster login if flowlog's registry asks for one.
     """
 
-    def __init__(
-        self, url: str, timeout_s: float, own_login: Callable[[], str] | None, ca: str
-    ) -> None:
+    def __init__(self, url: str, timeout_s: float, access: HttpSettings) -> None:
         super().__init__(url, timeout_s=timeout_s)
-        self._own_login = own_login
-        self._cluster_ca = ca
+        self._access = access
+        self._cluster_ca = access.ca if access.has_personal_logins else ""
 
-    def _login_for(self, url: SplitResult, challenge: str) -> str:
-        if self._own_login is None:
+    def _login_for(self, url: SplitResult, response: HttpResponse, peer: str, port: int) -> str:
+        from flowlog.web.challenge import Challenge
+
+        access = self._access
+        if challenge := Challenge.of(response, peer):
+            return challenge.answer(access, peer, port, is_trusted=True)
+        if access.own_login is None or not access.has_personal_logins:
             return ""
         is_private = url.scheme == "https" or is_loopback(url.hostname or "")
-        return self._own_login() if is_private and 'realm="flowlog"' in challenge else ""
+        is_ours = 'realm="flowlog"' in (response.getheader("www-authenticate") or "")
+        return access.own_login() if is_private and is_ours else ""
 
     def _tls(self) -> Any:
         context = super()._tls()
@@ -289,8 +297,8 @@ def named_registry(
     """The registry at `url`, or the one that `FLOWLOG_REGISTRY` names."""
     if not (url := url or os.environ.get(VARIABLE)):
         return None
-    if access is not None and (access.own_login or access.has_personal_logins):
-        return _PersonalRegistry(url, timeout_s, access.own_login, access.ca)
+    if access is not None and (access.cluster_login or access.has_personal_logins):
+        return _PersonalRegistry(url, timeout_s, access)
     return Registry(url, timeout_s=timeout_s)
 
 

@@ -74,7 +74,7 @@ def _open_session(
     from .session import Session
 
     actor = UNRESTRICTED
-    if cluster.settings.http.has_personal_logins:
+    if cluster.settings.http.admits_users:
         actor = stack.enter_context(closing(Person(cluster.settings)))
     known, database = _kept_between_jobs(memory_bytes // 2)
     return Session(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import secrets
 import ssl
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
@@ -17,12 +18,16 @@ from flowlog.base.ports import is_loopback
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import FlowlogError
 
+from .challenge import NONCE, Challenge
 from .kept_connections import KEPT_CONNECTIONS
+from .port_keys import is_proof, without_fingerprint
 
 if TYPE_CHECKING:
     from flowlog.security.tls import Tls
 
 log: Final = logging.getLogger("flowlog.web")
+
+REFUSAL_BYTES_MAX: Final = 64 << 10
 
 
 class AccessError(FlowlogError):
@@ -52,7 +57,8 @@ def open_request(
 ) -> Iterator[HttpResponse]:
     """Send a request to HOST:PORT or https://HOST:PORT, as workers advertise themselves.
 
-    It carries the token or the user's own login. `is_named`: the user gave the address.
+    It carries the token or the user's own login. A port with its own token is asked a second time;
+    see `challenge`. `is_named`: the user gave the address.
     `keeps_connection`: use the connection of an earlier such request, and leave it open for the next.
 
     Raises:
@@ -73,7 +79,8 @@ def open_request(
         connection = closing(new_client())
     with connection as client:
         client.set_timeout(timeout_s)
-        is_private = is_loopback(_connect(client, address)) or tls is not None
+        peer = _connect(client, address)
+        is_private = is_loopback(peer) or tls is not None
         # Anyone can advertise a host with a certificate of a public authority.
         is_trusted = is_private if is_named else tls is not None and bool(access.ca)
         if own_login := _login_for(access, address, is_trusted=is_trusted):
@@ -82,17 +89,59 @@ def open_request(
         else:
             token, withheld = _token_for(access, address, is_private=is_private)
             authorization = token and f"Bearer {token}"
-        own = {"Authorization": authorization} if authorization else {}
-        target = url.path.rstrip("/") + path
-        headers = {**(headers or {}), **own}
-        with client.request(method, target, body, headers, is_connected=True) as response:
-            if response.status in (401, 429) and response.getheader("www-authenticate"):
-                if own_login and response.status == 401:
-                    raise _login_refused(address, was_sent=bool(authorization))
-                raise _refused(address, response.status, withheld)
-            if own_login and response.status == 403:
-                raise _denied(address, response)
+        is_personal = own_login is not None
+        if client.accepted_login and client.accepted_login[0] is access:
+            authorization = client.accepted_login[1]
+            is_personal = True
+
+        def send(own: Mapping[str, str]) -> AbstractContextManager[HttpResponse]:
+            given = {**(headers or {}), **{name: text for name, text in own.items() if text}}
+            target = url.path.rstrip("/") + path
+            return client.request(method, target, body, given, is_connected=True)
+
+        nonce = url.fragment and secrets.token_hex(16)
+        with send({"Authorization": authorization, NONCE: nonce}) as response:
+            if (challenge := Challenge.of(response, peer)) is None:
+                _check(address, response, withheld, is_personal, was_sent=bool(authorization))
+                yield response
+                return
+            response.read(REFUSAL_BYTES_MAX)
+        if nonce and not is_proof(challenge.proof, nonce=nonce, fingerprint=url.fragment):
+            raise ConnectionError("another process has its port now")
+        if not client.is_open():  # A new connection might reach another process.
+            raise ConnectionError("it has closed the connection")
+        authorization = challenge.answer(
+            access, peer, client.port, is_trusted=is_named or bool(nonce)
+        )
+        if not authorization:
+            raise _lacks_login(address, challenge)
+        with send({"Authorization": authorization}) as response:
+            _check(address, response, "", True, was_sent=True)
+            client.accepted_login = access, authorization
             yield response
+
+
+def _check(
+    address: str, response: HttpResponse, withheld: str, is_personal: bool, *, was_sent: bool
+) -> None:
+    """Raises `AccessError` if the response refuses the token, the login, or a person's request."""
+    if response.status in (401, 429) and response.getheader("www-authenticate"):
+        if is_personal and response.status == 401:
+            raise _login_refused(without_fingerprint(address), was_sent=was_sent)
+        raise _refused(address, response.status, withheld)
+    if is_personal and response.status == 403:
+        raise _denied(address, response)
+
+
+def _lacks_login(address: str, challenge: Challenge) -> AccessError:
+    hint = "run this as the server's user of the machine"
+    if challenge.takes_passwords:
+        hint = "use a login of the cluster, as with --profile, and name the worker with --http"
+    return AccessError(
+        f"{without_fingerprint(address)} needs a login",
+        code="AUTH_FAILED",
+        hint=f"{hint}; or give both sides the same token_file in [http]",
+    )
 
 
 def _connect(client: HttpClient, address: str) -> str:
@@ -124,6 +173,8 @@ def _tls(ca: str) -> Tls:
 
 def _login_for(access: HttpSettings, address: str, *, is_trusted: bool) -> Callable[[], str] | None:
     """The function that gives the user's own login; None if the request carries the token."""
+    if not access.has_personal_logins:
+        return None
     if not _has_readable_token(access):
         return access.own_login
     if access.names_login is None or not access.names_login():
@@ -151,7 +202,7 @@ def _denied(address: str, response: HttpResponse) -> AccessError:
     message = f"{address} refuses the request"
     hint = ""
     with suppress(ValueError, KeyError, TypeError):
-        fields = json.loads(response.read(65536))
+        fields = json.loads(response.read(REFUSAL_BYTES_MAX))
         message = str(fields["error"])
         hint = str(fields.get("hint", ""))
     return AccessError(message, code="NOT_ALLOWED", hint=hint)
@@ -159,7 +210,9 @@ def _denied(address: str, response: HttpResponse) -> AccessError:
 
 def _login_refused(address: str, *, was_sent: bool) -> AccessError:
     if was_sent:
-        hint = 'check your user and password; the worker needs logins = "cluster" in [http]'
+        hint = (
+            'check your user and password; a worker with a token needs logins = "cluster" in [http]'
+        )
         return AccessError(f"{address} does not accept your login", code="AUTH_FAILED", hint=hint)
     return AccessError(
         f"{address} needs a login, but is not trusted with yours",

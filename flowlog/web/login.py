@@ -35,9 +35,11 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.security import audit
 from flowlog.security.failed_tries import FailedTries
 
+from .challenge import NONCE, Challenge
 from .gate import CALLER, Caller
 from .gated_answers import GatedAnswer
 from .login_page import ask_for_login
+from .port_keys import PortKey
 
 log: Final = logging.getLogger("flowlog.web")
 
@@ -63,8 +65,15 @@ class Login:
         open_paths: Collection[str] = (),
         logins: Callable[[], ClusterLogins | None] = lambda: None,
         clock: Callable[[], float] = time.monotonic,
+        own_token_file: str = "",
+        key: PortKey | None = None,
     ) -> None:
-        """Raises `ConfigError` if a token cannot be used."""
+        """Raises `ConfigError` if a token cannot be used.
+
+        `own_token_file` and `key` are for the `Challenge` of a port whose token is its own.
+        """
+        self._own_token_file = own_token_file
+        self._key = key
         self._app = app
         self._access = access
         self._open_paths = open_paths
@@ -246,14 +255,21 @@ class Login:
             status = 429
             wait_s = error.wait_s
         takes_passwords = self._access.has_personal_logins and _is_private(request)
-        return ask_for_login(
+        token_file = self._own_token_file if is_loopback(_host_of(request)) else ""
+        response = ask_for_login(
             request,
             target,
             str(error),
             status=status,
             wait_s=wait_s,
             takes_passwords=takes_passwords,
+            token_file=token_file,
         )
+        if token_file:
+            nonce = request.headers.get(NONCE, "")
+            proof = self._key.proof(nonce) if self._key and nonce else ""
+            response.headers.update(Challenge(token_file, takes_passwords, proof).headers())
+        return response
 
 
 class _KnownTokens:

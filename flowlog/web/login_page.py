@@ -25,7 +25,7 @@ input, button {{ font: inherit; padding: .5rem }}
 </style>
 <main><form method="post" action="/login">
 <h1>flowlog</h1>
-{fields}
+{fields}{note}
 <input name="next" type="hidden" value="{target}">
 <button>Log in</button>
 <p role="alert">{problem}</p>
@@ -43,12 +43,21 @@ _FOR_PEOPLE: Final = """<label for="user">User</label>
 
 
 def ask_for_login(
-    request: Request, target: str, problem: str, *, status: int, wait_s: int, takes_passwords: bool
+    request: Request,
+    target: str,
+    problem: str,
+    *,
+    status: int,
+    wait_s: int,
+    takes_passwords: bool,
+    token_file: str,
 ) -> Response:
     """The response that asks for a login.
 
     `target` is where the form leads. `problem` is empty if no login was tried.
+    `token_file` has the port's own token, if it has one.
     """
+    token_file = token_file.encode(errors="replace").decode()
     headers = {"cache-control": "no-store"} | ({"retry-after": str(wait_s)} if wait_s else {})
     # A browser would answer a Basic challenge with a dialog of its own.
     is_browser = request.headers.get("user-agent", "").startswith("Mozilla")
@@ -57,12 +66,14 @@ def ask_for_login(
     if "text/html" in request.headers.get("accept", ""):
         page = _PAGE.format(
             fields=_FOR_PEOPLE if takes_passwords else _FOR_TOKEN,
+            note=token_file and f"<p>The token is in <code>{html.escape(token_file)}</code>.</p>",
             target=html.escape(target),
             problem=html.escape(problem[:1].upper() + problem[1:]),
         )
         return HTMLResponse(page, status, headers | _PAGE_HEADERS)
     missing = "a token is needed"
-    hint = "send the token of [http] in flowlog.toml as Authorization: Bearer TOKEN"
+    place = f"in {token_file}" if token_file else "of [http] in flowlog.toml"
+    hint = f"send the token {place} as Authorization: Bearer TOKEN"
     if takes_passwords:
         missing = "a login is needed"
         hint = "send your user and password of the cluster as Basic, or a token as Bearer"

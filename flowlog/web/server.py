@@ -10,7 +10,9 @@ import logging
 import socket
 import threading
 from collections.abc import Collection, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.keepalive import close_when_silent
@@ -18,6 +20,9 @@ from flowlog.base.ports import free_port, is_loopback, refuse_taken
 from flowlog.config.file import load_config
 from flowlog.config.sections import HTTP_VARIABLES, HttpSettings, http_settings
 from flowlog.errors import ConfigError
+
+from .own_token import OwnToken
+from .port_keys import PortKey
 
 if TYPE_CHECKING:
     import ssl
@@ -51,6 +56,8 @@ class WebServer:
         listener: socket.socket | None = None,
         access: HttpSettings | None = None,
         logins: ClusterLogins | None = None,
+        state_dir: Path | None = None,
+        key: PortKey | None = None,
     ) -> None:
         """Listen.
 
@@ -59,13 +66,19 @@ class WebServer:
             listener: a socket that already listens at that address.
             access: the token and the certificate; from the environment and `flowlog.toml` if None.
             logins: from `ClusterLogins.if_configured`. The attribute may be set later; people get 503 until then.
+            state_dir: where its own token goes, if it needs one; a temporary folder if None.
+            key: with which it proves that it has advertised its address.
 
         Raises:
-            ConfigError: the address cannot be read or is taken, or `access` cannot be used.
+            ConfigError: the address cannot be read or is taken, or `access` cannot be used there.
         """
         self.access = access or http_settings(load_config())
         self._tls = check_access(self.access)
+        refuse_open_port(address, self.access)
         self.logins = logins
+        self._state_dir = state_dir
+        self._key = key
+        self._own_token: OwnToken | None = None
         self._own_name = parse_http(address)[0]
         self._socket = listener or listen(address)
         # Connections inherit this. Without it, a body waits 40 ms until its head is acknowledged.
@@ -87,13 +100,14 @@ class WebServer:
         import uvicorn
 
         from .guard import Guard
-        from .login import Login
 
         for name in ("uvicorn.error", "uvicorn.access"):
             logging.getLogger(name).addFilter(_is_worth_logging)
-        self._warn_if_exposed()
-        if self.access.has_token:
-            app = Login(app, self.access, open_paths=open_paths, logins=lambda: self.logins)
+        if self.access.has_token and self._tls is None and not is_loopback(self.host):
+            address = join_address(self.host, self.port)
+            log.warning("%s gets its token in clear text; set certificate in [http]", address)
+        if self.access.asks_for_login:
+            app = self._behind_login(app, open_paths)
         allowed = self.access.allow_hosts.replace(",", " ").split()
         config = uvicorn.Config(
             Guard(app, own_name=self._own_name, allowed=allowed),
@@ -111,14 +125,22 @@ class WebServer:
         )
         self._thread.start()
 
-    def _warn_if_exposed(self) -> None:
-        if is_loopback(self.host):
-            return
-        address = join_address(self.host, self.port)
-        if not self.access.has_token:
-            log.warning("anyone who reaches %s may use it; set token_file in [http]", address)
-        elif self._tls is None:
-            log.warning("%s gets its token in clear text; set certificate in [http]", address)
+    def _behind_login(self, app: ASGIApp, open_paths: Collection[str]) -> ASGIApp:
+        from .login import Login
+
+        access = self.access
+        if access.needs_own_token:
+            self._own_token = OwnToken(self.host, self.port, self._state_dir)
+            logins = "cluster" if access.admits_users else "token"
+            access = replace(access, token=self._own_token.text, logins=logins)
+        return Login(
+            app,
+            access,
+            open_paths=open_paths,
+            logins=lambda: self.logins,
+            own_token_file=str(self._own_token.path) if self._own_token else "",
+            key=self._key,
+        )
 
     def stop(self) -> None:
         """Finish in-flight requests, then close. End endless responses first."""
@@ -130,11 +152,36 @@ class WebServer:
                 self._thread.join(STOP_WAIT_S)
         if self.logins is not None:
             self.logins.close()
+        if self._own_token is not None:
+            self._own_token.remove()
         self.close_socket()
 
     def close_socket(self) -> None:
         """Close this process's listening socket."""
         self._socket.close()
+
+
+def refuse_open_port(address: str, access: HttpSettings) -> None:
+    """Closed by default: without a token, only this machine may connect.
+
+    Raises:
+        ConfigError: other machines would reach the port, or the address cannot be read.
+    """
+    if not (access.has_token or access.insecure or is_loopback_address(address)):
+        raise ConfigError(
+            f"the HTTP port {address} accepts remote connections without a token",
+            hint="listen on 127.0.0.1, set token_file in [http] or FLOWLOG_HTTP_TOKEN, or add"
+            " --insecure (in a program, FLOWLOG_HTTP_INSECURE=true) if the network is trusted",
+        )
+
+
+def is_loopback_address(address: str) -> bool:
+    """Whether only this machine would reach a server that listens at HOST:PORT."""
+    host = parse_http(address)[0]
+    with suppress(OSError, UnicodeError):
+        found = socket.getaddrinfo(host, 0, _family(host), socket.SOCK_STREAM)
+        return all(is_loopback(str(place[0])) for *_, place in found)
+    return False
 
 
 def check_access(access: HttpSettings) -> ssl.SSLContext | None:
@@ -146,7 +193,7 @@ def check_access(access: HttpSettings) -> ssl.SSLContext | None:
     if access.has_token:
         if set(access.tokens()) & set(access.metrics_tokens()):
             raise ConfigError("the metrics token of [http] must differ from its token")
-    elif access.has_personal_logins or access.metrics_tokens():
+    elif access.has_personal_logins or (access.metrics_tokens() and not access.needs_own_token):
         raise ConfigError(
             "personal logins and a metrics token also need the token of [http]",
             hint="set token_file; workers and consoles ask each other with it",

@@ -213,8 +213,9 @@ def test_clear_text_beyond_loopback_is_warned_of_and_refused_where_tls_is_set_up
     for module in (server, web_client):
         monkeypatch.setattr(module, "is_loopback", lambda _: False)
     with caplog.at_level(logging.WARNING):
-        assert get(serve()) == b"inside"
-        assert "anyone who reaches" in caplog.text
+        with pytest.raises(ConfigError, match="accepts remote connections without a token"):
+            serve()
+        assert get(serve(insecure=True)) == b"inside"
         url = serve(token=TOKEN)
         assert "gets its token in clear text" in caplog.text
         assert get(url, token=TOKEN) == b"inside"

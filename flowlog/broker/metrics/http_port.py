@@ -21,7 +21,7 @@ from flowlog.base.logs import RARELY
 from flowlog.base.processes import ChildProcess, python_command
 from flowlog.broker.server import BrokerServer
 from flowlog.config.sections import HttpSettings
-from flowlog.web.server import check_access, listen, url_of
+from flowlog.web.server import check_access, listen, refuse_open_port, url_of
 
 from .catalogue import Snapshot
 from .channel import METRICS, Status
@@ -45,6 +45,7 @@ class HttpPort:
     def __init__(self, address: str, access: HttpSettings, environment: Mapping[str, str]) -> None:
         """`environment`: more variables for the child. Raises ConfigError for a bad address."""
         check_access(access)  # The child would fail again and again.
+        refuse_open_port(address, access)
         self._listener = listen(address)
         host, port = self._listener.getsockname()[:2]
         self.url = url_of(host, port, access)

@@ -16,6 +16,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.activity.reading import read_apps
 from flowlog.streams.control.logs.live_versions import live_names
 from flowlog.streams.transports.direct.transport import admin_of
+from flowlog.web.port_keys import without_fingerprint
 
 PROBE_S: Final = 2.0
 
@@ -63,8 +64,12 @@ def worker_of_folder(chosen: Options, table: str | None) -> str:
     return stored_table.address
 
 
-def find_worker(chosen: Options, table: str | None, failure: FlowlogError) -> str:
+def find_worker(
+    chosen: Options, table: str | None, failure: FlowlogError, preferred: str = ""
+) -> str:
     """The address of a worker of the one app that has this table, or any table.
+
+    A worker at the `preferred` address goes first, whatever its tables are.
 
     Raises:
         FlowlogError: `failure`, that of the default address, with a hint that says why not.
@@ -77,6 +82,9 @@ def find_worker(chosen: Options, table: str | None, failure: FlowlogError) -> st
     except FlowlogError as error:
         why = f"the cluster cannot be asked for one ({error})"
     else:
+        for worker in (worker for app in apps for worker in app.workers):
+            if worker.report and without_fingerprint(worker.address) == preferred:
+                return worker.address
         addresses = {
             app.app: worker.address
             for app in apps
@@ -88,7 +96,9 @@ def find_worker(chosen: Options, table: str | None, failure: FlowlogError) -> st
         if len(addresses) == 1:
             return addresses.popitem()[1]
         wanted = "tables" if table is None else f"a table {table!r}"
-        places = ", ".join(f"{app} at {address}" for app, address in addresses.items())
+        places = ", ".join(
+            f"{app} at {without_fingerprint(address)}" for app, address in addresses.items()
+        )
         why = (
             f"several apps have {wanted}: {places}"
             if addresses

@@ -25,6 +25,7 @@ from flowlog.base.text_values import format_time, listed, plural
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import Command, confirm
 from flowlog.cli.common.deleting import records_in
+from flowlog.cli.common.http_options import insecure_option
 from flowlog.cli.common.loading import load_app_with_login, require_code
 from flowlog.cli.common.output import Column, emit
 from flowlog.config.sections import WorkerSettings, worker_settings
@@ -59,6 +60,7 @@ _SWITCH_OPTIONS = (
         metavar="HOST:PORT",
         help="Where this worker answers queries (default: a free port).",
     ),
+    insecure_option,
     plan_options,
     click.option(
         "--accept-failures",

@@ -368,6 +368,7 @@ def _first_answer(
     """The worker to go on with, and its answer.
 
     If no worker is named, and none listens at the default address, the cluster is asked for one.
+    So it is if the one there wants a password: only the cluster can say that it is a worker.
     """
     chosen = options.current()
     if chosen.data_dir:
@@ -377,11 +378,13 @@ def _first_answer(
     try:
         return http, query_worker(http, path, query, timeout_s=timeout_s, parse=parse)
     except FlowlogError as error:
-        if http or chosen.http().worker or error.code != "CANNOT_CONNECT":
+        access = chosen.http()
+        wants_password = error.code == "AUTH_FAILED" and access.cluster_login == "sasl"
+        if http or access.worker or not (error.code == "CANNOT_CONNECT" or wants_password):
             raise
         from .finding_workers import find_worker
 
-        http = _FoundAddress(find_worker(chosen, table, error))
+        http = _FoundAddress(find_worker(chosen, table, error, DEFAULT_WORKER))
     return http, query_worker(http, path, query, timeout_s=timeout_s, parse=parse)
 
 

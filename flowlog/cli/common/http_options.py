@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import click
 
+from flowlog.config.sections import HTTP_VARIABLES
 from flowlog.console.mount import MODE_VARIABLE, MODES
 from flowlog.web.server import ALLOW_HOSTS, join_address, parse_http
 
@@ -24,6 +25,25 @@ allow_host_option = click.option(
     expose_value=False,
     callback=_allow_hosts,
     help="Also answer HTTP requests for this host name, as behind a proxy; * allows any.",
+)
+
+
+def allow_open_ports() -> None:
+    """Let HTTP ports without a token ask for no login, also those of child processes."""
+    os.environ[HTTP_VARIABLES["insecure"]] = "true"
+
+
+def _set_insecure(_context: click.Context, _option: click.Parameter, is_given: bool) -> None:
+    if is_given:
+        allow_open_ports()
+
+
+insecure_option = click.option(
+    "--insecure",
+    is_flag=True,
+    expose_value=False,
+    callback=_set_insecure,
+    help="Without a token in [http], let anyone who reaches the port use it.",
 )
 
 

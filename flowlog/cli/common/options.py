@@ -16,7 +16,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -181,6 +181,7 @@ class Options:
 
     def http(self) -> HttpSettings:
         """The token and TLS of HTTP ports."""
+        from flowlog.client.resolving import configured_login
         from flowlog.config.sections import HttpSettings, http_settings
 
         if self.has_stopped_folder():
@@ -188,7 +189,10 @@ class Options:
         http = http_settings(self.config())
         if self.data_dir:  # The worker of `flowlog dev` has the file's token, and no users.
             return replace(http, worker="", logins="")
-        if not http.has_personal_logins:
+        with suppress(ConfigError):  # A command that needs `[client]` reports its mistakes.
+            login = configured_login(split_secrets(self.properties)[0], self.config())
+            http = replace(http, cluster_login=login)
+        if not (http.has_personal_logins or (not http.logins and http.cluster_login == "sasl")):
             return http
         # The client's settings are read only if they are needed: they may ask for a password.
         return replace(

@@ -20,7 +20,7 @@ from flowlog.base.logs import relay, say
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import ProcessCommand
 from flowlog.cli.common.exits import ExitCode
-from flowlog.cli.common.http_options import allow_host_option, console_option
+from flowlog.cli.common.http_options import allow_host_option, console_option, insecure_option
 from flowlog.cli.common.loading import AppTarget, parse_target
 from flowlog.cli.processes.children import (
     ChildExited,
@@ -40,7 +40,7 @@ from flowlog.client.settings import parse_property
 from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.console.mount import chosen_mode
 from flowlog.errors import FlowlogError
-from flowlog.web.server import WebServer, claimed_address
+from flowlog.web.server import WebServer, claimed_address, refuse_open_port
 
 REGISTRY_PORT: Final = 8081
 
@@ -81,6 +81,7 @@ REGISTRY_PORT: Final = 8081
     help="Where the broker serves its metrics beside an app; more brokers take the following ports.",
 )
 @allow_host_option
+@insecure_option
 @console_option
 @click.option("--no-reload", is_flag=True, help="Do not restart the app when its files change.")
 @click.option(
@@ -121,6 +122,8 @@ def command(
         settings[STORE_URL] = remote_storage
     if data_dir is not None and (keep_state or app is None):
         _check_last_recompute(Path(data_dir), keep_state=keep_state)
+    for served in filter(None, (http, broker_http)):  # Its processes would fail again and again.
+        refuse_open_port(served, options.current().http())
     session = DevSession(
         port=port,
         data_dir=None if data_dir is None else Path(data_dir),

@@ -229,7 +229,7 @@ class DevSession:
             self._arguments[name],
             self.events,
             read_errors=True,
-            variables=NO_USERS,
+            variables={**NO_USERS, "FLOWLOG_CLIENT__SECURITY_PROTOCOL": "plaintext"},
             remove_when_orphaned=self.data_dir if self.is_temporary else None,
         )
 

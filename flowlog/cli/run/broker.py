@@ -19,7 +19,7 @@ from flowlog.base.ports import is_loopback
 from flowlog.base.text_files import EncodingError, read_text
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import ProcessCommand
-from flowlog.cli.common.http_options import allow_host_option, console_option
+from flowlog.cli.common.http_options import allow_host_option, allow_open_ports, console_option
 from flowlog.cli.processes import children
 from flowlog.config.file import (
     FILE_MAX_BYTES,
@@ -197,7 +197,9 @@ def _stays_in_current_folder(file: ConfigFile, folders: Iterable[str]) -> bool:
 )
 @options.broker_settings("A setting, by its Kafka name.")
 @click.option(
-    "--insecure", is_flag=True, help="Allow a non-loopback listener without authentication."
+    "--insecure",
+    is_flag=True,
+    help="Allow a non-loopback listener or HTTP port without authentication.",
 )
 def command(
     file: str | None,
@@ -248,6 +250,8 @@ def command(
     settings = broker_properties(given, file=path, environ=os.environ, profile=chosen.profile)
     if not insecure:
         refuse_open_listener(settings)
+    if http:
+        _check_http(http, insecure=insecure)
     from flowlog.cli.processes.several_brokers import run_several, warn_if_started_alone
 
     if processes > 1:
@@ -264,6 +268,18 @@ def command(
     port = HttpPort(http, chosen.http(), options.child_environment())
     say(f"http: {port.url}")
     return run_broker(settings, http=port)
+
+
+def _check_http(address: str, *, insecure: bool) -> None:
+    """Raises ConfigError if other machines would reach the HTTP port without a token.
+
+    On loopback, `insecure` is only about the listeners, and the port keeps asking for a login.
+    """
+    from flowlog.web.server import is_loopback_address, refuse_open_port
+
+    if insecure and not is_loopback_address(address):
+        allow_open_ports()
+    refuse_open_port(address, options.current().http())
 
 
 def _repeated(file: str | None, properties: Mapping[str, str], *, insecure: bool) -> list[str]:

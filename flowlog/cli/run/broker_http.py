@@ -16,6 +16,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
 from itertools import accumulate
 from typing import Final
 
@@ -36,9 +37,10 @@ from flowlog.broker.durations import BOUNDS_S
 from flowlog.broker.metrics import catalogue, channel
 from flowlog.client.access.logins import ClusterLogins
 from flowlog.client.cluster import Cluster
-from flowlog.client.resolving import resolve_settings
+from flowlog.client.resolving import configured_login, resolve_settings
 from flowlog.client.settings import ClientSettings
-from flowlog.config.file import FILE_NAME, PROFILE_VARIABLE
+from flowlog.config.file import FILE_NAME, PROFILE_VARIABLE, load_config
+from flowlog.config.sections import HttpSettings, http_settings
 from flowlog.console.mount import MountedConsole, chosen_mode
 from flowlog.errors import ConfigError
 from flowlog.registry.server.routes import RegistryApp
@@ -75,6 +77,8 @@ def mounted_apps(
         advice = login_advice(error, os.environ.get(PROFILE_VARIABLE, ""))
         logger.warning("%s: %s", server.url, advice)
         return [Route("/", PlainTextResponse(advice + "\n", 503)), Mount("", _unavailable(advice))]
+    if settings.http.needs_own_token and not server.access.asks_for_login:
+        raise ConfigError("[client] has got a login since the port was opened; restart the broker")
     server.logins = ClusterLogins.if_configured(settings)
     for_store = settings
     if settings.lacks_user and as_node is not None:
@@ -92,6 +96,15 @@ def mounted_apps(
     console = MountedConsole(settings, mode=mode, host=server.host, schemas=schemas)
     stack.callback(console.close)
     return [*registry, Mount("", console)]
+
+
+def _own_access() -> HttpSettings:
+    """`[http]`, and whether this process has a login, before it knows the broker's address."""
+    file = load_config()
+    access = http_settings(file)
+    with suppress(ConfigError):  # `mounted_apps` reports it, and mounts nothing.
+        return replace(access, cluster_login=configured_login({}, file))
+    return access
 
 
 def login_advice(error: ConfigError, profile: str) -> str:
@@ -213,7 +226,7 @@ def serve(listener: int, broker: int, address: str) -> None:
     broker_socket = socket.socket(fileno=broker)
     broker_socket.settimeout(STATUS_WAIT_S)
     routes = BrokerRoutes(broker_socket)
-    server = WebServer(address, listener=socket.socket(fileno=listener))
+    server = WebServer(address, listener=socket.socket(fileno=listener), access=_own_access())
     server.start(routes.app())
     with ExitStack() as stack:
         stack.callback(server.stop)

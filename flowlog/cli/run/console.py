@@ -10,7 +10,7 @@ import click
 from flowlog.base.logs import say
 from flowlog.cli.common import options
 from flowlog.cli.common.exits import ExitCode
-from flowlog.cli.common.http_options import allow_host_option
+from flowlog.cli.common.http_options import allow_host_option, insecure_option
 
 from .worker import WorkerCommand
 
@@ -26,6 +26,7 @@ DEFAULT_HTTP: Final = "127.0.0.1:6060+"
     help="Where to serve it; PORT+ is that port or the next free one.",
 )
 @allow_host_option
+@insecure_option
 @click.option(
     "--allow-changes/--read-only",
     default=None,

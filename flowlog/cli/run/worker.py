@@ -18,7 +18,7 @@ from flowlog.base.logs import say
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import ProcessCommand
 from flowlog.cli.common.exits import ExitCode
-from flowlog.cli.common.http_options import allow_host_option, console_option
+from flowlog.cli.common.http_options import allow_host_option, console_option, insecure_option
 from flowlog.cli.common.loading import load_app, parse_target
 from flowlog.cli.processes import children
 from flowlog.cli.processes.children import Child, Events, stop_signals
@@ -32,7 +32,7 @@ from flowlog.config.sections import (
     worker_settings,
 )
 from flowlog.errors import FlowlogError
-from flowlog.web.server import parse_http
+from flowlog.web.server import parse_http, refuse_open_port
 
 
 class WorkerCommand(ProcessCommand):
@@ -70,6 +70,7 @@ class WorkerCommand(ProcessCommand):
 )
 @allow_host_option
 @console_option
+@insecure_option
 @click.option(
     "--standbys",
     is_flag=True,
@@ -99,6 +100,7 @@ def command(
     own = worker_settings(options.current().config(), given)
     assert own.http is not None
     parse_http(own.http)
+    refuse_open_port(own.http, options.current().http())
     return _run_many(app, processes, own) if processes > 1 else _run_one(app, own)
 
 

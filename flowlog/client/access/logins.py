@@ -84,7 +84,7 @@ class ClusterLogins:
 
     @classmethod
     def if_configured(cls, settings: ClientSettings) -> ClusterLogins | None:
-        return cls(settings) if settings.http.has_personal_logins else None
+        return cls(settings) if settings.http.admits_users else None
 
     def refuse_guessing(self, host: str) -> None:
         """Raises `TooManyTriesError`. It does not block."""

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from flowlog.client.access.logins import (
@@ -24,6 +25,7 @@ from flowlog.client.errors import AUTH_FAILED, ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.security.failed_tries import FailedTries
+from flowlog.web.own_token import OwnToken
 from flowlog.web.server import check_access
 
 from . import messages
@@ -61,8 +63,19 @@ class ClientAdmission:
             )
         self._logins = ClusterLogins.if_configured(settings)
         self._tries = FailedTries("token")
+        self._own_token: OwnToken | None = None
+
+    def open(self, host: str, port: int) -> Path | None:
+        """Write the port's own token, if it needs one, and return its file. Raises `ConfigError`."""
+        if not self._access.needs_own_token:
+            return None
+        self._own_token = OwnToken(host, port, None)
+        self._access = replace(self._access, token=self._own_token.text)
+        return self._own_token.path
 
     def close(self) -> None:
+        if self._own_token is not None:
+            self._own_token.remove()
         if self._logins is not None:
             self._logins.close()
 
@@ -100,7 +113,7 @@ class ClientAdmission:
 
         The password itself is needed, to log in to the cluster. Raises `FlowlogError`.
         """
-        if not self._access.has_token:
+        if not self._access.asks_for_login:
             return lambda: self._own
         client.send(messages.PASSWORD_REQUEST)
         letter, body = client.read_message(SECRET_MAX + 5)
@@ -114,7 +127,8 @@ class ClientAdmission:
                 raise
             log.warning("the login of %r from %s was refused: %s", user, client.host, error)
             message = f'password authentication failed for user "{user}"'
-            hint = "" if self._logins else f'log in as "{TOKEN_USER}", with the token of [http]'
+            place = f"in {self._own_token.path}" if self._own_token else "of [http]"
+            hint = "" if self._logins else f'log in as "{TOKEN_USER}", with the token {place}'
             raise FatalPgError(SqlState.WRONG_PASSWORD, message, hint) from None
         return partial(self._resume, secret)
 

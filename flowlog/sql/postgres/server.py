@@ -74,6 +74,8 @@ class SqlServer:
         self._listed_types = ListedTypes()
         self._listener = listen(address, flag="--listen", protocol="SQL")
         self.port: int = self._listener.getsockname()[1]
+        self.token_file = self._admission.open(host, self.port)
+        """The file with the port's own token, if it has one."""
         shown = join_address("localhost" if host in ANY_ADDRESS else host, self.port)
         self.url = f"postgresql://{shown}/flowlog"
         self._decoding = decoding

@@ -30,6 +30,7 @@ from flowlog.client.errors import (
     is_transient,
 )
 from flowlog.client.permissions import grant_app_command
+from flowlog.client.resolving import with_own_login
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
 from flowlog.config.sections import HttpSettings, http_settings
@@ -65,6 +66,7 @@ from flowlog.streams.transports.direct.group_input import InterpreterHeldError
 from flowlog.streams.transports.direct.transport import DirectTransport
 from flowlog.streams.transports.kafka.login_watch import LoginWatch
 from flowlog.streams.transports.kafka.transport import KafkaTransport
+from flowlog.web.server import refuse_open_port
 
 from .commit_check import CommitsLostError
 from .reach_watch import CHECK_S, ReachWatch
@@ -119,8 +121,8 @@ class Worker(ServedWorker):
             backlog: for `flowlog dev` and `flowlog run`.
 
         Raises:
-            ConfigError: `state_memory` is not a valid size, a source needs an HTTP port, or the
-                transport cannot be used.
+            ConfigError: `state_memory` is not a valid size, a source needs an HTTP port, that
+                port would be open to other machines, or the transport cannot be used.
         """
         self._app = app
         self._name = app.topology().app
@@ -131,6 +133,15 @@ class Worker(ServedWorker):
             replication_factor=app.replication_factor,
             http=access or http_settings(load_config()),
         )
+        if http is not None:
+            refuse_open_port(http, settings.http)
+        if (
+            settings.http.needs_own_token
+        ):  # It may not be allowed to read the other workers' tokens.
+            own = with_own_login(settings.http, settings.properties)
+            settings = dataclasses.replace(
+                settings, http=dataclasses.replace(own, names_login=None)
+            )
         self.access = settings.http
         self._logins = LoginWatch(settings, lambda: self._transport.cluster.known_addresses())
         settings = dataclasses.replace(
@@ -142,7 +153,7 @@ class Worker(ServedWorker):
         memory = StateMemory(
             state_memory or os.environ.get("FLOWLOG_STATE_MEMORY") or DEFAULT_MEMORY
         )
-        state_dir = data_path(state_dir or DEFAULT_STATE_DIR)
+        state_dir = self._state_dir = data_path(state_dir or DEFAULT_STATE_DIR)
         self._trail_file = state_dir / f".{self._name}.running-batch"
         self.last_topology = app.topology()
         """That of its last session, or of the code before the first."""
@@ -363,7 +374,12 @@ class Worker(ServedWorker):
         self._app.set_query_service(tables)
         if self._http_address is not None and self._server is None:
             server = self._server = HttpServer(
-                self, tables, self._http_address, self._transport.settings, self._open_pages
+                self,
+                tables,
+                self._http_address,
+                self._transport.settings,
+                self._open_pages,
+                self._state_dir,
             )
             self.own_address = server.start()
             log.info("%s: serving queries at %s", self._name, server.url)

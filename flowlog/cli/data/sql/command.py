@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -74,6 +75,11 @@ _DUCKDB_NOTE: Final = (
     help="Serve PostgreSQL clients, read-only, until SIGTERM or Ctrl-C. :PORT is on loopback.",
 )
 @click.option(
+    "--insecure",
+    is_flag=True,
+    help="With --listen on loopback: without a token in [http], ask for no login.",
+)
+@click.option(
     "--dialect",
     type=click.Choice(["duckdb", "postgres"]),
     help="With --listen: postgres gives PostgreSQL's answer or an error. The default is duckdb.",
@@ -114,7 +120,7 @@ def command(
         if query is not None or follow or file:
             raise click.UsageError("--listen takes no QUERY, --follow or --file")
         return _listen(given)
-    for name in "dialect", "statement_timeout", "max_connections", "max_queries":
+    for name in "dialect", "statement_timeout", "max_connections", "max_queries", "insecure":
         if click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE:
             raise click.UsageError(f"--{name.replace('_', '-')} needs --listen")
     form = _form(file, chosen.output)
@@ -183,6 +189,8 @@ def _listen(given: dict[str, Any]) -> None:
     if chosen.has_stopped_folder():
         chosen.stored_tables()
     settings = chosen.settings(serves_people=True)
+    if given["insecure"]:
+        settings = replace(settings, http=replace(settings.http, insecure=True))
     limits = ServerLimits(seconds, memory_bytes, given["max_connections"], given["max_queries"])
     dialect: Any = given["dialect"] or "duckdb"
     with closing(SqlServer(given["listen"], settings, _decoding(given), limits, dialect)) as server:
@@ -192,6 +200,8 @@ def _listen(given: dict[str, Any]) -> None:
             say(f"SQL at {server.url}", to=sys.stdout)
             if given["dialect"] is None:
                 chosen.note(_DUCKDB_NOTE)
+            if server.token_file is not None:
+                chosen.note(f'The password of the user "token" is in {server.token_file}.')
             server.serve(stop)
 
 

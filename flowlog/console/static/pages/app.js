@@ -204,7 +204,7 @@ const WORKER_COLUMNS = [
     title: "Worker",
     grow: true,
     cell: (worker) =>
-      html`<code>${worker.address || worker.host}</code><p class="note">
+      html`<code>${worker.address.split("#")[0] || worker.host}</code><p class="note">
         ${worker.problem || worker.report?.unready_reason}</p>`,
   },
   { title: "State", cell: (worker) => html`<${State} of=${workerState(worker)} />` },
@@ -272,7 +272,7 @@ function App({ app, query }) {
   const letters = useApi("letters", { app: app.name, limit: 1 }, { everyMs: LETTERS_MS });
   const openLetters = letters.data && new Map(letters.data.open_by_step);
   const tasks = workers.flatMap(
-    (worker) => worker.report?.tasks.map((task) => ({ ...task, worker: worker.address })) ?? [],
+    (worker) => worker.report?.tasks.map((task) => ({ ...task, worker: worker.address.split("#")[0] })) ?? [],
   );
   const silent = workers.filter((worker) => !worker.report).length;
   const table = (props, title) =>

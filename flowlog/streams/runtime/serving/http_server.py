@@ -5,10 +5,12 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from flowlog.client.access.logins import ClusterLogins
 from flowlog.client.settings import Address, ClientSettings
+from flowlog.web.port_keys import PortKey
 from flowlog.web.server import ANY_ADDRESS, WebServer
 
 from .served_worker import ServedWorker
@@ -40,6 +42,7 @@ class HttpServer:
         address: str,
         settings: ClientSettings,
         open_pages: OpenPages | None = None,
+        state_dir: Path | None = None,
     ) -> None:
         """Listen.
 
@@ -47,12 +50,16 @@ class HttpServer:
             address: HOST:PORT; PORT+ for that port or the next free one.
             settings: for the pages. The way to its brokers also gives a local address that other
                 workers can reach.
+            state_dir: where the port's own token goes, if it needs one.
 
         Raises:
             ConfigError: the address cannot be read or is taken.
         """
+        access = settings.http
+        key = PortKey() if access.needs_own_token and access.admits_users else None
+        logins = ClusterLogins.if_configured(settings)
         self._server = WebServer(
-            address, access=settings.http, logins=ClusterLogins.if_configured(settings)
+            address, access=access, logins=logins, state_dir=state_dir, key=key
         )
         host = self._server.host
         port = self._server.port
@@ -62,11 +69,11 @@ class HttpServer:
         self._worker = worker
         self._tables = tables
         self._events: ChangeEvents | None = None
-        self._address = self.url.removeprefix("http://")
+        self._address = self.url.removeprefix("http://") + (f"#{key.fingerprint}" if key else "")
         self._pages = open_pages(settings, self._server.host, self._address) if open_pages else None
 
     def start(self) -> str:
-        """Serve; return HOST:PORT, after `https://` with TLS."""
+        """Serve; return HOST:PORT, after `https://` with TLS, and before its key's fingerprint."""
         from flowlog.streams.connection.events import ChangeEvents
 
         from .http_routes import build_asgi, source_route

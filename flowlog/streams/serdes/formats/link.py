@@ -75,7 +75,8 @@ class RegistryLink:
         is_url = isinstance(self._given, str | None) and not isinstance(
             self.current, MemoryRegistry
         )
-        if is_url and access.has_personal_logins and self._access is None:
+        has_login = access.cluster_login or access.has_personal_logins
+        if is_url and has_login and self._access is None:
             self._access = access
             self.current = None
 

@@ -10,6 +10,7 @@ import pytest
 
 from flowlog.base.ports import free_port
 from flowlog.client.settings import ClientSettings
+from flowlog.config.sections import HttpSettings
 from flowlog.errors import ConfigError
 from flowlog.streams.runtime.serving.http_server import HttpServer
 from flowlog.web.server import claimed_address, listen
@@ -72,7 +73,8 @@ def test_a_named_port_can_be_claimed_although_another_program_uses_its_number_fo
 
 def test_a_worker_at_all_addresses_tells_one_that_others_reach() -> None:
     nobody: Any = None
-    server = HttpServer(nobody, nobody, "0.0.0.0:0", ClientSettings("127.0.0.1:9092"))
+    settings = ClientSettings("127.0.0.1:9092", http=HttpSettings(insecure=True))
+    server = HttpServer(nobody, nobody, "0.0.0.0:0", settings)
     server.stop()
     host, _, port = server.url.removeprefix("http://").rpartition(":")
     assert (host, port != "0") == ("127.0.0.1", True)
