@@ -17,6 +17,7 @@ from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 from flowlog.base.logs import Sparingly
+from flowlog.base.ports import is_loopback
 from flowlog.config.file import suggestion
 from flowlog.config.secrets import without_secrets
 from flowlog.config.sections import ClusterLogin, HttpSettings
@@ -178,9 +179,15 @@ class ClientSettings:
     def login(self) -> ClusterLogin:
         """How this client logs in; "" if it is anonymous."""
         if self.protocol.startswith("sasl"):
-            return "" if self.lacks_user else "sasl"
+            return "" if self.lacks_user else "other" if self._shows_secret() else "sasl"
         has_certificate = any(map(self.properties.get, _CERTIFICATES))
-        return "certificate" if self.protocol == "ssl" and has_certificate else ""
+        return "other" if self.protocol == "ssl" and has_certificate else ""
+
+    def _shows_secret(self) -> bool:
+        """Whether its login crosses a network in clear text, as no caller's password may."""
+        if self.protocol == "sasl_ssl" or self.text("sasl.mechanism").startswith("SCRAM"):
+            return False
+        return not all(is_loopback(address.host) for address in self.addresses())
 
     @property
     def lacks_user(self) -> bool:

@@ -38,8 +38,11 @@ _TOKENS: Final = (("token", "token_file"), ("metrics_token", "metrics_token_file
 _LOGINS: Final = ("token", "cluster")
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 
-ClusterLogin = Literal["", "sasl", "certificate"]
-"""How a process logs in to the cluster; "" if it does not."""
+ClusterLogin = Literal["", "sasl", "other"]
+"""How a process logs in to the cluster; "" if it does not.
+
+With "other", its ports cannot have the cluster check a caller's password.
+"""
 
 
 class Default(str):

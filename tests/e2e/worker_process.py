@@ -7,11 +7,12 @@ import shutil
 import signal
 import sys
 import time
+from base64 import b64encode
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError, URLError
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import ProxyHandler, Request, build_opener
 
 from flowlog.base.ports import LOOPBACK, free_port
 from tests.process import Process
@@ -37,7 +38,11 @@ class WorkerProcess:
         """`properties` are librdkafka's. `host` is where its HTTP server listens."""
         self._command = [sys.executable, "-m", "flowlog", "worker", app, "-b", bootstrap]
         self._command += [part for item in properties.items() for part in ("-X", "=".join(item))]
-        self._command += ["--standbys"] * standbys
+        self._command += ["--standbys"] * standbys + ["--insecure"] * (host != LOOPBACK)
+        self._headers = {}
+        if user := properties.get("sasl.username"):
+            login = b64encode(f"{user}:{properties['sasl.password']}".encode()).decode()
+            self._headers["Authorization"] = f"Basic {login}"
         self._folder = folder
         self._host = host
         self.name = name
@@ -109,8 +114,9 @@ class WorkerProcess:
         """What its HTTP server answers; None while it cannot say."""
         self.running()
         opener = build_opener(ProxyHandler({}))
+        request = Request(f"http://{self.http}{path}", headers=self._headers)
         try:
-            with opener.open(f"http://{self.http}{path}", timeout=5) as answer:
+            with opener.open(request, timeout=5) as answer:
                 return json.loads(answer.read())
         except HTTPError as error:
             with error:

@@ -23,6 +23,7 @@ from flowlog.client.access.logins import ClusterLogins
 from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster import Cluster
 from flowlog.client.resolving import resolve_settings
+from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.config.sections import HttpSettings
 from flowlog.console.mount import serving
@@ -174,6 +175,14 @@ def test_the_token_is_in_a_file_for_its_owner_while_the_port_is_open(tmp_path):
             get(access_of(WITH_CERTIFICATE), address)
         (tmp_path / "unreadable").rename(file)
     assert not file.exists()
+
+
+def test_a_port_takes_no_password_that_it_would_pass_on_in_clear_text():
+    plain = WITH_PASSWORD | {"sasl.mechanism": "PLAIN"}
+    local, remote = (ClientSettings(host, plain).http for host in ("127.0.0.1", "192.0.2.1"))
+    assert (local.asks_for_login, local.admits_users) == (True, True)
+    assert (remote.asks_for_login, remote.admits_users) == (True, False)
+    assert ClientSettings("192.0.2.1", WITH_PASSWORD).http.admits_users
 
 
 def test_insecure_opens_the_port_and_a_metrics_token_opens_only_metrics(tmp_path):
