@@ -35,6 +35,11 @@ class Api:
             time.sleep(0.05)
 
 
+def login_of(settings):
+    """The user and the password of these client settings, for httpx's `auth`."""
+    return settings.user, settings.properties["sasl.password"]
+
+
 def events(response):
     """The id and the data of each server-sent event."""
     last_id = ""

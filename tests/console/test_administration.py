@@ -25,7 +25,7 @@ from flowlog.registry.server.store import Store
 from flowlog.web.server import WebServer
 from tests.broker.gate.users import GUARDED
 from tests.broker.security.secured import Keys
-from tests.console.api import Api
+from tests.console.api import Api, login_of
 from tests.console.world import ODD_NAME, register_schemas
 from tests.waiting import stretched
 
@@ -36,7 +36,9 @@ pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 def console_of(settings):
     with (
         serving(settings, "127.0.0.1:0", mode="read-write") as url,
-        httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http,
+        httpx.Client(
+            base_url=url, auth=login_of(settings), trust_env=False, timeout=stretched(60)
+        ) as http,
     ):
         yield Api(http)
 

@@ -21,7 +21,7 @@ from flowlog.streams.stored.versions import HeldCut, Versions
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.broker.gate.users import GUARDED, allow
 from tests.broker.security.secured import Keys
-from tests.console.api import Api
+from tests.console.api import Api, login_of
 from tests.console.world import write
 from tests.waiting import stretched
 
@@ -53,7 +53,9 @@ def test_a_diff_is_refused_until_the_login_may_read_both_changelogs(tmp_path):
         with (
             closing(AclAdmin(admin)) as acls,
             serving(alice, "127.0.0.1:0", mode="read-only") as url,
-            httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http,
+            httpx.Client(
+                base_url=url, auth=login_of(alice), trust_env=False, timeout=stretched(60)
+            ) as http,
         ):
             api = Api(http)
             acls.add([allow("alice", Operation.DESCRIBE, Resource.GROUP, "shop")])

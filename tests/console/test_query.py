@@ -20,7 +20,7 @@ from flowlog.console.mount import serving
 from flowlog.sql import locked
 from tests.broker.gate.users import GUARDED, allow
 from tests.broker.security.secured import Keys
-from tests.console.api import Api
+from tests.console.api import Api, login_of
 from tests.console.world import ENDLESS, write
 from tests.waiting import stretched, wait_until
 
@@ -70,7 +70,9 @@ def test_a_query_has_the_rights_of_the_consoles_login_also_when_it_is_read_only(
             acls.add([allow("alice", Operation.DESCRIBE, Resource.TOPIC, "closed")])
         with (
             serving(alice, "127.0.0.1:0", mode="read-only") as url,
-            httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http,
+            httpx.Client(
+                base_url=url, auth=login_of(alice), trust_env=False, timeout=stretched(60)
+            ) as http,
         ):
             assert Api(http).post("query", sql='select word from "open"')["rows"] == [["private"]]
             refusal = Api(http).post("query", 403, sql="select word from closed")

@@ -121,7 +121,7 @@ def documented():
     rows = re.findall(
         r"^(\| `.* )?\| (topic|group|transactional id) \| (.*) \| (.*) \|$", PAGE.read_text(), re.M
     )
-    assert len(rows) == 15
+    assert len(rows) == 16
     for calls, kind, names, operations in rows:
         users = re.findall(r"(\w+)`", calls) or ["shop"]
         names = [*re.findall("`(.*?)`", names), *(NAMED_TOPICS if "app names" in names else ())]
