@@ -10,7 +10,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 from urllib.error import HTTPError, URLError
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import ProxyHandler, Request, build_opener
 from uuid import uuid4
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
@@ -19,6 +19,8 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.runtime.worker import Worker
+from flowlog.web.port_keys import without_fingerprint
+from tests.http_login import login_headers
 from tests.waiting import wait_until
 
 
@@ -37,6 +39,7 @@ class RunningWorker:
         **client_config: str,
     ) -> None:
         self.error: BaseException | None = None
+        self._headers = login_headers(client_config)
         self._stop = threading.Event()
         self.worker = Worker(
             app,
@@ -108,8 +111,8 @@ class RunningWorker:
         """What its HTTP server answers; the status if that is not 200."""
         opener = build_opener(ProxyHandler({}))
         try:
-            url = f"http://{self.worker.own_address}{path}"
-            with opener.open(url, timeout=20) as answer:
+            url = f"http://{without_fingerprint(self.worker.own_address)}{path}"
+            with opener.open(Request(url, headers=self._headers), timeout=20) as answer:
                 return json.loads(answer.read())
         except HTTPError as error:
             with error:

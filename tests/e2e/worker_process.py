@@ -7,7 +7,6 @@ import shutil
 import signal
 import sys
 import time
-from base64 import b64encode
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from urllib.error import HTTPError, URLError
 from urllib.request import ProxyHandler, Request, build_opener
 
 from flowlog.base.ports import LOOPBACK, free_port
+from tests.http_login import login_headers
 from tests.process import Process
 
 STOP_S = 20.0
@@ -39,10 +39,7 @@ class WorkerProcess:
         self._command = [sys.executable, "-m", "flowlog", "worker", app, "-b", bootstrap]
         self._command += [part for item in properties.items() for part in ("-X", "=".join(item))]
         self._command += ["--standbys"] * standbys + ["--insecure"] * (host != LOOPBACK)
-        self._headers = {}
-        if user := properties.get("sasl.username"):
-            login = b64encode(f"{user}:{properties['sasl.password']}".encode()).decode()
-            self._headers["Authorization"] = f"Basic {login}"
+        self._headers = login_headers(properties)
         self._folder = folder
         self._host = host
         self.name = name

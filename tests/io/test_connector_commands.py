@@ -21,7 +21,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.testing.broker_process import BrokerProcess
-from tests.console.api import Api
+from tests.console.api import Api, login_of
 from tests.io.test_operating import LOGIN, answer, with_login
 from tests.io.test_repair import Database, OwnSink
 from tests.waiting import stretched, wait_until
@@ -113,9 +113,10 @@ def check_letters_and_commands(tmp_path, settings):
         assert letters["picky"].origin == ("texts", 0, 0)
         assert "too large" in letters["picky"].obstacle
 
+        auth = login_of(settings) if settings.login else None
         with (
             serving(settings, "127.0.0.1:0", mode="auto") as url,
-            httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http,
+            httpx.Client(base_url=url, auth=auth, trust_env=False, timeout=stretched(60)) as http,
         ):
             Api(http).get_when(lambda page: page["letters"], "letters", app="cared")
             Api(http).post("letters/replay", execute=True, app="cared", ids=[letters["out"].id])

@@ -10,10 +10,11 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from urllib.error import HTTPError
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
+from tests.http_login import login_headers
 from tests.process import Process
 from tests.waiting import stretched, wait_until
 
@@ -101,6 +102,8 @@ class ReleaseWorker:
     def __init__(self, release, program, bootstrap, folder, env, *options):
         (folder / "logs").mkdir(parents=True, exist_ok=True)
         self.http = f"127.0.0.1:{free_ports(1)[0]}"
+        given = (str(one)[2:].partition("=") for one in options if str(one).startswith("-X"))
+        self._headers = login_headers({name: value for name, _, value in given})
         log_path = folder / "logs" / f"{time.time_ns()}.log"
         arguments = [program, "-b", bootstrap, "--state-dir", folder / "state", "--http", self.http]
         words = [*flowlog_words(release), "worker", *arguments, *options]
@@ -111,8 +114,9 @@ class ReleaseWorker:
         return self.process.log
 
     def get(self, path):
+        request = Request(f"http://{self.http}/v1/{path}", headers=self._headers)
         try:
-            with urlopen(f"http://{self.http}/v1/{path}", timeout=WAIT_S) as response:
+            with urlopen(request, timeout=WAIT_S) as response:
                 return json.load(response)
         except HTTPError as error:
             error.close()  # It holds the response.
