@@ -16,7 +16,7 @@ import msgspec
 
 from flowlog.streams.serdes.serde import Converted, Serde
 
-TRIES_MAX: Final = 100
+TRIES_MAX: Final = 400
 """How often a record is read again to find the fields that its class must not see."""
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False)
 
