@@ -461,6 +461,7 @@ def a_lost_store_is_replaced_once_tiering_is_off() -> None:
         site.store.objects.clear()
         site.configure(OFF)
         site.restart(site.leader)
+        site.fill(0)  # The controller records the new store.
         site.configure(ON)
         site.fill(10)
         assert not site.status(site.leader).problem
