@@ -54,7 +54,7 @@ from flowlog.records.batch import BATCH_LENGTH_MIN, HEADER, HEADER_BYTES, LENGTH
 from flowlog.records.builder import seal
 
 from .cut import image_of
-from .expiry import ExpiryCheck
+from .expiry import expiry_warning
 from .manifest import Manifest, Piece
 from .offloading import Offloader, RestorePrefix
 from .target import Progress, Target
@@ -102,15 +102,14 @@ def restore(
     for topic in tiered if store is None else ():
         image.apply(ConfigRecord(ResourceType.TOPIC, topic, TOPIC_ENABLE, None))
         notice(f"topic {topic} was tiered; without --remote-storage it becomes an ordinary topic")
-    expiry = ExpiryCheck(manifest, image, now_ms=SystemClock().now_ms())
     with _unfinished(data_dir):
         _check_room(manifest, data_dir, set(tiered), has_store=store is not None)
         _write_metadata(image, config)
-        prefix = anyio.run(_write_logs, target, manifest, config, progress, store, expiry)
+        prefix = anyio.run(_write_logs, target, manifest, config, progress, store)
         anyio.run(_end_transactions, config)
         if prefix is not None:
             prefix.hand_over()
-    if warning := expiry.warning():
+    if warning := expiry_warning(manifest, now_ms=SystemClock().now_ms()):
         notice(warning)
 
 
@@ -228,7 +227,6 @@ async def _write_logs(
     config: BrokerConfig,
     progress: Progress,
     store: ObjectStore | None,
-    expiry: ExpiryCheck,
 ) -> RestorePrefix | None:
     async with _opened(config) as node:
         prefix = None if store is None else RestorePrefix(store, node)
@@ -251,14 +249,11 @@ async def _write_logs(
                 if offloader is not None:
                     if piece is copy.pieces[-1]:  # Else each partition would leave a segment here.
                         log.roll()
-                    if len(log.segments) > 1:
-                        expiry.check(copy, log)
                     await offloader.move_closed_segments()
             epoch = partition.leader_epoch
             now_ms = node.clock.now_ms()
             _fill(log, end_offset=copy.end_offset, leader_epoch=epoch, now_ms=now_ms)
             log.delete_records_before(copy.start_offset)
-            expiry.check(copy, log)
     return prefix
 
 

@@ -52,6 +52,7 @@ class MemoryInode:
             elif fate < 0.7:
                 left.apply((position, data[: rng.randrange(len(data) + 1)]))
         left.durable, left.changed_ns = bytes(left.content), self.changed_ns
+        left.modified_ms = self.modified_ms
         return left
 
 

@@ -21,7 +21,13 @@ from flowlog.broker.background_tasks import changing
 from flowlog.broker.node import Node
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Followed
-from flowlog.broker.storage.compaction.plan import DirtyRange, find_dirty, is_due, plan_cleaning
+from flowlog.broker.storage.compaction.plan import (
+    DirtyRange,
+    find_dirty,
+    is_due,
+    plan_cleaning,
+    roll_if_overdue,
+)
 from flowlog.broker.storage.compaction.swap import swap_in
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.errors import KafkaError, StorageError
@@ -112,12 +118,18 @@ class LogCleaner:
 
     def _due_range(self, partition: Partition | Followed) -> DirtyRange | None:
         log = partition.log
+        now_ms = self._expiry_ms()
         try:
-            dirty = find_dirty(log, partition.last_stable_offset, self._clock.now_ms())
+            roll_if_overdue(log, now_ms)
+            dirty = find_dirty(log, partition.last_stable_offset, now_ms)
         except (StorageError, KafkaError) as error:
             self._log_failure(log, str(error))
             return None
         return dirty if dirty is not None and is_due(dirty, log.config) else None
+
+    def _expiry_ms(self) -> int:
+        clock = self._clock
+        return self._node.expiry.at(now_ms=clock.now_ms(), monotonic_ms=clock.monotonic_ms())
 
     async def _clean(self, chosen: _Candidate) -> None:
         """Clean one log and record the offset it is cleaned to.
@@ -127,7 +139,7 @@ class LogCleaner:
         """
         log = chosen.log
         started_ms = self._clock.monotonic_ms()
-        expiry_ms = self._node.expiry.at(now_ms=self._clock.now_ms(), monotonic_ms=started_ms)
+        expiry_ms = self._expiry_ms()
         if log.recovery_point < chosen.dirty.first_uncleanable_offset:
             await self._node.group_commit.flush(log)
         await self._node.directory.write_checkpoints()

@@ -4,8 +4,8 @@ A sample is the first offset that was appended in a span of time. Spans are alig
 in milliseconds, so that they nest: `TICK_BITS` for new samples, and up to 1/16 of their age for old
 ones. An offset gets the time of the sample before it, which is early by less than one span.
 
-Lag in seconds needs these, because a record's timestamp belongs to its producer. Samples leave the
-`.log` files as Kafka has them, and cost one comparison for each write.
+Lag in seconds and the ages of segments need these, because a record's timestamp belongs to its
+producer. Samples leave the `.log` files as Kafka has them, and cost one comparison for each write.
 """
 
 from __future__ import annotations
@@ -66,6 +66,11 @@ class AppendTimes:
         """When an offset of the log was appended; None if it is before the first sample."""
         index = bisect_right(self.offsets, offset) - 1
         return None if index < 0 else AppendTime(self.times_ms[index], bool(self.late[index]))
+
+    def written_by(self, end_offset: int) -> int | None:
+        """A time at which all offsets below `end_offset` had been appended; None if none is known."""
+        index = bisect_left(self.offsets, end_offset)
+        return self.times_ms[index] if index < len(self.offsets) else None
 
     def truncate(self, end_offset: int) -> None:
         """Forget the offsets from `end_offset` on."""

@@ -1,4 +1,4 @@
-"""The file `append-times`: saves when offsets were appended, so lag in seconds survives a restart.
+"""The file `append-times`: saves when offsets were appended, so that it is known after a restart.
 
 It has the *samples* of each log in a data directory: some of its offsets, each with its append
 time.
@@ -31,6 +31,7 @@ from flowlog.broker.storage.files.file_system import (
     write_file,
 )
 
+from .log_config import UNLIMITED
 from .partition_log import PartitionLog
 
 APPEND_TIMES: Final = "append-times"
@@ -81,6 +82,7 @@ class AppendTimesFile:
             for segment in log.segments.from_offset(known_to):
                 if segment.size_bytes and segment.next_offset > known_to:
                     times.note_found(max(segment.base_offset, known_to), segment.modified_ms)
+            _date_segments(log)
 
     def begin_write(self, logs: Iterable[PartitionLog]) -> Callable[[], None]:
         """Capture the samples. Return a function that writes them, on any thread."""
@@ -116,6 +118,21 @@ class AppendTimesFile:
             if data[4:5] == _VERSION and int.from_bytes(data[:4]) == crc32c(data[4:]):
                 return msgspec.msgpack.decode(data[5:], type=list[_Row])
         return []
+
+
+def _date_segments(log: PartitionLog) -> None:
+    """Give the segments the times of their writes, where the times of their files do not tell.
+
+    The file of a compacted segment has the time of its last cleaning.
+    """
+    times = log.append_times
+    for segment in log.segments:
+        if segment.base_offset < log.cleaned_to and (
+            written_ms := times.written_by(segment.next_offset)
+        ):
+            segment.modified_ms = min(segment.modified_ms, written_ms)
+        first = times.time_of(max(segment.base_offset, log.log_start_offset))
+        segment.first_written_ms = min(segment.modified_ms, first.time_ms if first else UNLIMITED)
 
 
 def _row(log: PartitionLog) -> _Row:

@@ -144,16 +144,9 @@ class LogConfig:
         return self.is_compacted or (is_bounded and not self.takes_append_time)
 
     @cached_property
-    def max_segment_ms(self) -> int:
-        """The active segment's maximum age; a compacted log also rolls for its compaction lag."""
-        if not self.is_compacted:
-            return self.segment_ms
-        return min(self.segment_ms, self.max_compaction_lag_ms)
-
-    @cached_property
     def max_jitter_ms(self) -> int:
-        """How much earlier than `max_segment_ms` a segment may roll."""
-        return min(self.segment_jitter_ms, self.max_segment_ms)
+        """How much earlier than `segment_ms` a segment may roll."""
+        return min(self.segment_jitter_ms, self.segment_ms)
 
     @cached_property
     def batch_limits(self) -> BatchLimits:

@@ -585,6 +585,8 @@ class PartitionLog:
                 segment = self.roll()
                 if not segment.has_room_for(last_offset):
                     raise CorruptBatchError(f"offset {last_offset} is too far ahead of the log")
+            if not segment.size_bytes:
+                segment.first_written_ms = now_ms
             segment.append(buffers, batches, index_interval_bytes=config.index_interval_bytes)
         except OSError as error:
             with suppress(OSError):  # The next append overwrites what this one left anyway.
@@ -1092,7 +1094,7 @@ def facts_of(segment: LogSegment) -> SegmentFacts:
     return SegmentFacts(
         segment.next_offset,
         segment.size_bytes + segment.lost_bytes,
-        segment.modified_ms if largest is None else largest[0],
+        segment.modified_ms if largest is None else max(largest[0], segment.modified_ms),
     )
 
 

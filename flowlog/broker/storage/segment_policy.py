@@ -28,7 +28,8 @@ def must_roll(
     """Whether the batch has to go into a new segment. An empty segment takes any batch.
 
     Age counts from the first batch's timestamp to that of the incoming one, so that replayed old
-    data rolls by its own timestamps; without timestamps, to the broker's.
+    data rolls by its own timestamps. It also counts by the broker's clock: a segment that keeps
+    getting records with the same old timestamp would otherwise never expire.
 
     Source: LogSegment.shouldRoll in apache/kafka, storage.
     """
@@ -41,7 +42,8 @@ def must_roll(
         first_ms = segment.first_batch_timestamp()
     if first_ms is not None and first_ms >= 0:
         reference_ms = max_timestamp_ms if max_timestamp_ms >= 0 else now_ms
-        left_ms = config.max_segment_ms - (reference_ms - first_ms)
+        age_ms = max(reference_ms - first_ms, now_ms - max(first_ms, segment.first_written_ms))
+        left_ms = config.segment_ms - age_ms
         if left_ms < config.max_jitter_ms and left_ms < _jitter_ms(segment, config):
             return True
     offset_index, time_index = segment.indexes()
@@ -60,11 +62,12 @@ def _jitter_ms(segment: LogSegment, config: LogConfig) -> int:
 
 @dataclass(frozen=True, slots=True)
 class SegmentFacts:
-    """The inputs of a retention decision. `largest_timestamp_ms` falls back on the file's own time."""
+    """The inputs of a retention decision."""
 
     end_offset: int
     size_bytes: int
-    largest_timestamp_ms: int
+    retained_from_ms: int
+    """The later of its records' largest timestamp and the time of its last write."""
 
 
 class Reason(enum.Enum):
@@ -118,5 +121,5 @@ def _is_expired(segment: SegmentFacts, config: LogConfig, now_ms: int) -> bool:
     return (
         config.is_deleted_by_retention
         and config.retention_ms >= 0
-        and now_ms - segment.largest_timestamp_ms > config.retention_ms
+        and now_ms - segment.retained_from_ms > config.retention_ms
     )

@@ -37,7 +37,7 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
     """The entry's size, without the bytes that an earlier entry has."""
     max_timestamp_ms: int
     retained_from_ms: int
-    """The largest timestamp, or the file's time if there is none."""
+    """The later of the largest timestamp and the time of the segment's last write."""
     epochs: tuple[tuple[int, int], ...]
     last_crc: int | None
     """The checksum of the last batch; None if compaction changed that batch.

@@ -209,19 +209,16 @@ class ReplicaTask:
     def _maybe_roll(self) -> None:
         """Roll the active segment early if local retention calls for it.
 
-        This happens only once in an interval: records with old timestamps expire as they arrive.
+        This happens only once in an interval, however small the local retention is.
         """
         log = self._log
         active = self._log.segments.active
         if anyio.current_time() < self._next_roll_s or log.failure or not active.size_bytes:
             return
-        first_ms = active.first_batch_timestamp()
-        if first_ms is None or first_ms < 0:
-            first_ms = active.modified_ms
         if decisions.rolls_early(
             log.config.local,
             size_bytes=active.size_bytes,
-            age_ms=self._expiry_ms() - first_ms,
+            age_ms=self._expiry_ms() - active.begun_ms(),
             is_oldest=active.size_bytes == log.size_bytes,
         ):
             self._next_roll_s = anyio.current_time() + self._remote.interval_s

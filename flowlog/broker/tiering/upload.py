@@ -98,7 +98,7 @@ async def upload(offsets: range, catalogue: Catalogue, writer: HeadWriter, remot
             offsets.stop,
             size_bytes=facts.size_bytes,
             max_timestamp_ms=max_timestamp_ms,
-            retained_from_ms=facts.largest_timestamp_ms,
+            retained_from_ms=facts.retained_from_ms,
             epochs=tuple(epochs.entries),
             last_crc=last_crc,
         )

@@ -254,6 +254,9 @@ async def test_a_follower_flushes_full_segments_and_deletes_expired_ones(pair: P
     await housekeeping._flush_sealed()
     assert log.recovery_point >= 3
     await housekeeping._apply_retention()
+    assert log.segments[0].base_offset == 0, "the records are old, but were just written"
+    log.segments[0].modified_ms -= log.config.retention_ms + 1
+    await housekeeping._apply_retention()
     assert log.segments[0].base_offset >= 3
 
 

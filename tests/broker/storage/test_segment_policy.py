@@ -39,13 +39,3 @@ def test_retention_stops_at_the_first_segment_to_keep(
         SEGMENTS, config, now_ms=10, high_watermark=high_watermark, log_start_offset=start
     )
     assert found == expected
-
-
-@pytest.mark.parametrize(
-    ("policy", "lag_ms", "age_ms"), [("compact", 3, 3), ("compact", 9, 5), ("delete", 3, 5)]
-)
-def test_a_compacted_log_rolls_in_time_for_its_lag(policy: str, lag_ms: int, age_ms: int) -> None:
-    config = LogConfig(
-        cleanup_policy=frozenset({policy}), segment_ms=5, max_compaction_lag_ms=lag_ms
-    )
-    assert config.max_segment_ms == age_ms

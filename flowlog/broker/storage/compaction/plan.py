@@ -58,6 +58,27 @@ def find_dirty(log: PartitionLog, end_offset: int, now_ms: int) -> DirtyRange | 
     )
 
 
+def roll_if_overdue(log: PartitionLog, now_ms: int) -> None:
+    """Seal the active segment once it has waited for `max.compaction.lag.ms`, even in a quiet log.
+
+    Raises:
+        StorageError, KafkaError: disk I/O failed.
+    """
+    active = log.segments.active
+    if log.is_closed or log.failure is not None or not active.size_bytes:
+        return
+    if _is_overdue(active.first_written_ms, log.config, now_ms):
+        try:
+            log.roll()
+        except DISK_ERRORS as error:
+            raise log.errors.translate("roll", error) from error
+
+
+def _is_overdue(first_written_ms: int, config: LogConfig, now_ms: int) -> bool:
+    """Records' timestamps do not count: one that is far ahead would put an erasure off."""
+    return now_ms - first_written_ms > config.max_compaction_lag_ms
+
+
 def is_due(dirty: DirtyRange, config: LogConfig) -> bool:
     """Whether a cleaning is due by the ratio or by the lag."""
     return dirty.is_overdue or dirty.ratio >= config.min_cleanable_dirty_ratio
@@ -114,28 +135,24 @@ def plan_cleaning(
 
 @dataclass(frozen=True, slots=True)
 class SegmentFacts:
-    """The offsets, size and timestamps of a sealed segment, for planning its compaction.
-
-    Timestamps are the records' largest, or the file's where they have none.
-    """
+    """The offsets, size and times of a sealed segment, for planning its compaction."""
 
     base_offset: int
     next_offset: int
     size_bytes: int
-    first_timestamp_ms: int
-    largest_timestamp_ms: int
+    first_written_ms: int
+    retained_from_ms: int
+    """The later of its records' largest timestamp and the time of its last write."""
 
 
 def _facts(segment: LogSegment) -> SegmentFacts:
     largest = segment.largest_timestamp() if segment.size_bytes else None
-    largest_ms = segment.modified_ms if largest is None else largest[0]
-    first_ms = segment.first_batch_timestamp()
     return SegmentFacts(
         segment.base_offset,
         segment.next_offset,
         segment.size_bytes,
-        first_timestamp_ms=largest_ms if first_ms is None or first_ms < 0 else first_ms,
-        largest_timestamp_ms=largest_ms,
+        first_written_ms=segment.first_written_ms,
+        retained_from_ms=max(largest[0] if largest else 0, segment.modified_ms),
     )
 
 
@@ -165,7 +182,7 @@ def _dirty_range(
     dirty_bytes = sum(segment.size_bytes for segment in dirty)
     if first_dirty >= uncleanable or not dirty_bytes:
         return None
-    earliest_ms = min(segment.first_timestamp_ms for segment in dirty)
+    earliest_ms = min(segment.first_written_ms for segment in dirty)
     return DirtyRange(
         first_dirty_offset=first_dirty,
         first_uncleanable_offset=uncleanable,
@@ -173,7 +190,7 @@ def _dirty_range(
             facts.size_bytes for facts in cleanable if facts.next_offset <= first_dirty
         ),
         dirty_bytes=dirty_bytes,
-        is_overdue=now_ms - earliest_ms > config.max_compaction_lag_ms,
+        is_overdue=_is_overdue(earliest_ms, config, now_ms),
     )
 
 
@@ -183,7 +200,7 @@ def _cleanable(
     """The leading segments that start below `end_offset` and are past the compaction lag."""
     cleanable = []
     for segment in segments:
-        is_young = segment.largest_timestamp_ms > now_ms - config.min_compaction_lag_ms
+        is_young = segment.retained_from_ms > now_ms - config.min_compaction_lag_ms
         if segment.base_offset >= end_offset or (config.min_compaction_lag_ms and is_young):
             break
         cleanable.append(segment)

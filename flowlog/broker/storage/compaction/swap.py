@@ -90,6 +90,7 @@ def _swap(log: PartitionLog, old: list[LogSegment], group: CleanedGroup) -> LogS
         is_sealed=True,
         modified_ms=old[-1].modified_ms,
     )
+    new.first_written_ms = old[0].first_written_ms
     new.transactions.has_any = bool(group.aborted_count)
     return new
 

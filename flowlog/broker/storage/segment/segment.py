@@ -55,6 +55,7 @@ class LogSegment:
         "damaged",
         "directory",
         "first_timestamp_ms",
+        "first_written_ms",
         "is_sealed",
         "log",
         "lost_bytes",
@@ -84,6 +85,9 @@ class LogSegment:
         self.size_bytes = size_bytes
         self.is_sealed = is_sealed
         self.modified_ms = modified_ms
+        """When this broker last appended to it."""
+        self.first_written_ms = modified_ms
+        """When this broker appended its first batch; `modified_ms` if that is not known."""
         self.surveyed_bytes = -1
         """The file's size at the last full scan, which rebuilt its indexes."""
         self.checked = CheckedExtents()
@@ -330,7 +334,7 @@ class LogSegment:
         return False
 
     def first_batch_timestamp(self) -> int | None:
-        """Largest timestamp of the first batch: the segment's age is counted from it."""
+        """The largest timestamp of the first batch."""
         if self.first_timestamp_ms is None and self.size_bytes:
             self.first_timestamp_ms = NO_TIMESTAMP
             with suppress(CorruptBatchError):  # Fall back on the broker's clock.
@@ -338,6 +342,10 @@ class LogSegment:
                     self.first_timestamp_ms = first.header.max_timestamp_ms
                     break
         return self.first_timestamp_ms
+
+    def begun_ms(self) -> int:
+        """The later of the first batch's timestamp and the time at which it was written."""
+        return max(self.first_batch_timestamp() or 0, self.first_written_ms)
 
     def adopt_indexes(self, offset_index: OffsetIndex, time_index: TimeIndex) -> None:
         """Adopt indexes that are known to be valid, and continue appending to them."""

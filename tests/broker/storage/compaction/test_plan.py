@@ -38,8 +38,9 @@ def test_the_dirty_range_ends_at_unstable_or_recent_records(
     expected: Any,
 ) -> None:
     log = memory_home.open(config=LogConfig(**settings))
-    for timestamp_ms in (0, 20, 40):
-        log.append_as_leader(make_batch(2, timestamp_ms=timestamp_ms), leader_epoch=0, now_ms=30)
+    for timestamp_ms, now_ms in (0, 0), (5, 20), (40, 20):  # The later of the two counts.
+        batch = make_batch(2, timestamp_ms=timestamp_ms)
+        log.append_as_leader(batch, leader_epoch=0, now_ms=now_ms)
         log.roll()
     log.cleaned_to, size = cleaned_to, len(make_batch(2))
     if expected is not None:
