@@ -38,7 +38,9 @@ class RestorePrefix(Remote):
     """The prefix that a restore uploads tiered topics to. Its methods raise ObjectStoreError."""
 
     def __init__(self, store: ObjectStore, node: Node) -> None:
-        super().__init__(store, node.config, node.controller.image, node.directory, node.backups)
+        super().__init__(
+            store, node.config, node.controller.image, node.directory, node.backups, node.holds
+        )
         self._name = f"(an unfinished restore into {socket.gethostname()}:{node.config.data_dir})"
 
     async def check_owner(self) -> Owner:

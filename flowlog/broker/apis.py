@@ -56,6 +56,7 @@ _DESCRIBE_GROUPS: Final = (
 )
 _ALTER_CONFIGS: Final = (
     administration.configs(ALTER_CONFIGS),
+    each_row(administration.held_topics_error),
     audited(ALTER_CONFIGS, changes.settings),
 )
 

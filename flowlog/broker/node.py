@@ -70,6 +70,7 @@ from flowlog.broker.controller.tiered_topics import check_needs_no_store, suppor
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.log_config import log_config
 from flowlog.broker.replication.partitions import Partitions, reconcile_logs
+from flowlog.broker.retention_holds import RetentionHolds
 from flowlog.broker.security.dialers import dialer_for
 from flowlog.broker.storage.directory_files import (
     START_ANEW,
@@ -174,6 +175,7 @@ class Node:
     def _set_up(self, controller: Controller) -> None:
         self.controller = controller
         self.configs = ConfigAdmin(controller, self.config, self.node_id)
+        self.holds = RetentionHolds(controller.image, self.configs)
         self.producer_ids = ProducerIds(controller, self.node_id, self.clock)
         self.partitions = Partitions(
             controller.image,
@@ -199,6 +201,7 @@ class Node:
                 self.clock,
                 self.expiry,
                 self.backups,
+                self.holds,
             )
         elif tiered := [log.name for log in self.directory.all() if log.has_remote_part]:
             raise ConfigError(
@@ -694,6 +697,10 @@ class Node:
                 "files from it so that topics can be deleted",
                 self.directory.paths[0],
             )
+
+    def expiry_ms(self) -> int:
+        """The time to compare the ages of records with."""
+        return self.expiry.at(now_ms=self.clock.now_ms(), monotonic_ms=self.clock.monotonic_ms())
 
     def log_config(self, topic: str) -> LogConfig:
         """The log settings in force for a topic."""

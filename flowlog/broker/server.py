@@ -43,10 +43,12 @@ from flowlog.broker.controller.records import (
     RemoveUserScramCredentialRecord,
     UserScramCredentialRecord,
 )
+from flowlog.broker.coordinators.committed_offsets import CommittedOffsets
 from flowlog.broker.coordinators.lifecycle import Coordinators
 from flowlog.broker.handlers.common.context import Services
 from flowlog.broker.maintenance.housekeeping import Housekeeping
 from flowlog.broker.maintenance.log_cleaner import LogCleaner
+from flowlog.broker.maintenance.short_disks import ShortDisks
 from flowlog.broker.node import Node
 from flowlog.broker.open_listeners import OpenListeners
 from flowlog.broker.peers import Address
@@ -211,6 +213,11 @@ class BrokerServer:
             self._tasks.start_soon(self._coordinators.run)
         self._tasks.start_soon(self._coordinators.load_all)
         self._tasks.start_soon(migrate_settings, node.controller, self.config)
+        offsets = CommittedOffsets(node.node_id, self._coordinators.groups, self._cluster)
+        self._tasks.start_soon(offsets.run)
+        node.holds.fetch_committed = offsets.fetch
+        node.holds.has_current_metadata = lambda: self.has_current_metadata
+        self._tasks.start_soon(retrying, ShortDisks(node, self._cluster).run)
         housekeeping = Housekeeping(node, self._connections, self._request_memory, self._clock)
         self._tasks.start_soon(housekeeping.run)
         if tiering is not None:

@@ -13,7 +13,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.admin.loggers import check_levels, describe_loggers, set_levels
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import ConfigValue
-from flowlog.broker.config.layers import group_values, topic_values
+from flowlog.broker.config.layers import ConfigSource, group_values, topic_layers, topic_values
 from flowlog.broker.config.topic_keys import TOPIC_KEYS
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import MetadataImage, ResourceType
@@ -68,6 +68,12 @@ class ConfigAdmin:
             return defaults
         known = own.keys() & TOPIC_KEYS.keys()  # An Apache Kafka in the cluster may have others.
         return {**defaults, **{key: TOPIC_KEYS[key].parse(own[key]) for key in known}}
+
+    def is_set(self, topic: str, name: str) -> bool:
+        """Whether somebody has set a topic's setting, on the topic or the broker, to any value."""
+        own = self._controller.image.overrides(ResourceType.TOPIC, topic)
+        layer = next(topic_layers(TOPIC_KEYS[name], own, self._view.broker_layers()))
+        return layer.source is not ConfigSource.DEFAULT
 
     def _default_topic_values(self) -> Mapping[str, ConfigValue]:
         """The values for topics without overrides. Cached: there may be thousands of topics."""

@@ -1,4 +1,4 @@
-"""A broker's own requests to the active controller: creating topics, allocating producer ids."""
+"""A broker's own requests to the active controller, about topics, groups and producer ids."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ import anyio
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.clock import Clock
+from flowlog.broker.admin.config_kinds import Operation
 from flowlog.broker.admin.topics import Admit, CreatedTopic, NewTopic, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.controller.image import ResourceType
 from flowlog.broker.controller.producer_ids import ProducerIds
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
@@ -20,6 +22,8 @@ from .joining import for_voters
 
 CREATE_TOPICS = 19
 VERSION = 7
+ALTER_CONFIGS = 44
+ALTER_CONFIGS_VERSION = 1
 TIMEOUT_MS: Final = 30_000
 SEEN_S: Final = 5.0
 
@@ -100,6 +104,23 @@ def _outcome(row: Any) -> CreatedTopic | KafkaError:
     if row.error_code:
         return KafkaError(ErrorCode(row.error_code), row.error_message)
     return CreatedTopic(row.name, row.topic_id, row.num_partitions, row.replication_factor)
+
+
+async def delete_group_setting(cluster: Cluster, group: str, name: str) -> None:
+    """Have the active controller delete one setting of a group. Raises KafkaError."""
+    m = messages.incremental_alter_configs.request
+    change = m.AlterableConfig(name=name, config_operation=Operation.DELETE, value=None)
+    resource = m.AlterConfigsResource(
+        resource_type=ResourceType.GROUP, resource_name=group, configs=(change,)
+    )
+    response = await cluster.call_controller(
+        ALTER_CONFIGS,
+        ALTER_CONFIGS_VERSION,
+        m.IncrementalAlterConfigsRequest(resources=(resource,), validate_only=False),
+        error_of=lambda response: response.responses[0].error_code,
+    )
+    if error_code := response.responses[0].error_code:
+        raise KafkaError(ErrorCode(error_code))
 
 
 class ClusterProducerIds(ProducerIds):

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from .layers import BrokerLayers
 
 
+HELD_TOPICS: Final = "consumer.topics.held"
+
 _BY_DURATION: Final = "by_duration:"
 _DURATION: Final = re.compile(
     r"P(?:(?P<days>\d+)D)?"
@@ -96,6 +98,13 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "a set goes to the same member. Unlisted topics are grouped by partition count.",
         ),
         ConfigKey(
+            HELD_TOPICS,
+            ConfigType.STRING,
+            "",
+            "flowlog only: topics, as in a,b, whose built-in retention and compaction stop at this "
+            "group's committed offsets. While it lists any, the group's offsets do not expire.",
+        ),
+        ConfigKey(
             "share.session.timeout.ms",
             ConfigType.INT,
             "45000",
@@ -173,6 +182,11 @@ def parse_together(text: str) -> tuple[frozenset[str], ...]:
         if count > 1:
             raise ConfigError(f"consumer.topics.together: {name} is in several sets")
     return tuple(names for names in sets if names)
+
+
+def parse_held(text: str) -> frozenset[str]:
+    """The topics in `consumer.topics.held`."""
+    return frozenset(name for name in map(str.strip, text.split(",")) if name)
 
 
 def _bounds(kind: str, name: str) -> tuple[str, str]:

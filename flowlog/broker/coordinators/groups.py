@@ -10,7 +10,7 @@ from uuid import UUID
 
 from flowlog.broker.admin.configs import ConfigAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
-from flowlog.broker.config.group_keys import parse_together
+from flowlog.broker.config.group_keys import HELD_TOPICS, parse_held, parse_together
 from flowlog.broker.config.keys import ConfigValue
 from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.coordinator_topics import OFFSETS
@@ -103,6 +103,7 @@ def group_settings(values: GroupValues) -> GroupSettings:
         consumer_session_timeout_ms=integer(values, "consumer.session.timeout.ms"),
         consumer_heartbeat_interval_ms=integer(values, "consumer.heartbeat.interval.ms"),
         topics_together=parse_together(str(values["consumer.topics.together"])),
+        holds_topics=bool(parse_held(str(values[HELD_TOPICS]))),
         share_session_timeout_ms=integer(values, "share.session.timeout.ms"),
         share_heartbeat_interval_ms=integer(values, "share.heartbeat.interval.ms"),
     )

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from kio.schema.errors import ErrorCode
+
 from flowlog.acls import CLUSTER_NAME, Operation, Resource
+from flowlog.broker.config.group_keys import HELD_TOPICS, parse_held
 from flowlog.broker.controller.image import ResourceType
 from flowlog.wire import messages
 
@@ -24,6 +27,20 @@ def config_resource(row: Any) -> tuple[Resource, str]:
 def configs(operation: Operation) -> Rule:
     """Each row needs the operation on its topic or group, or else on the cluster."""
     return each_row(lambda call, row: call.error(operation, *config_resource(row)))
+
+
+def held_topics_error(call: Call, row: Any) -> ErrorCode | None:
+    """Read on each topic that a group begins to hold: a hold keeps its records from expiring."""
+    if row.resource_type != ResourceType.GROUP:
+        return None
+    settings = call.context.services.metadata.overrides(ResourceType.GROUP, row.resource_name)
+    present = parse_held(settings.get(HELD_TOPICS, ""))
+    for config in row.configs:
+        if config.name == HELD_TOPICS:
+            for topic in sorted(parse_held(config.value or "") - present):
+                if error := call.error(Operation.READ, Resource.TOPIC, topic):
+                    return error
+    return None
 
 
 def describe_log_dirs(call: Call) -> Any:

@@ -40,6 +40,7 @@ class GroupSettings:
     consumer_session_timeout_ms: int = 45_000  # consumer.session.timeout.ms
     consumer_heartbeat_interval_ms: int = 5_000  # consumer.heartbeat.interval.ms
     topics_together: tuple[frozenset[str], ...] = ()  # consumer.topics.together
+    holds_topics: bool = False  # consumer.topics.held lists any
     share_session_timeout_ms: int = 45_000  # share.session.timeout.ms
     share_heartbeat_interval_ms: int = 5_000  # share.heartbeat.interval.ms
 

@@ -214,12 +214,13 @@ class GroupShard:
                 yield Decision(None, self._expired(self.groups[group_id], expiry_ms))
 
     def _expired(self, group: Group, now_ms: int) -> tuple[GroupsRecord, ...]:
-        return offsets.expired(
+        records = offsets.expired(
             group,
             self.offsets,
             now_ms=now_ms,
             retention_ms=self.config.offsets_retention_ms,
         )
+        return () if records and self.context.settings(group.group_id).holds_topics else records
 
     def _reschedule(self, group: Group) -> None:
         self._deadlines.schedule(group.group_id, group.next_deadline_ms())

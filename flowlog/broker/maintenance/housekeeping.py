@@ -118,9 +118,16 @@ class Housekeeping:
 
     async def _apply_retention(self) -> None:
         now_ms = await self._expiry_ms()
+        holds = self._node.holds
+        held = await holds.look_up(
+            led.log
+            for led in self._node.partitions
+            if led.log.config.is_deleted_by_retention and holds.stops_retention(led.topic)
+        )
         for partition in self._node.partitions.local_replicas():
             try:
-                partition.log.apply_retention(now_ms, partition.high_watermark)
+                held_from = held.for_retention(partition)
+                partition.log.apply_retention(now_ms, partition.high_watermark, held_from=held_from)
             except KafkaError as error:
                 logger.error("%s", error)
             partition.log.expire_producers(now_ms)

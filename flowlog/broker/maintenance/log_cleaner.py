@@ -21,6 +21,7 @@ from flowlog.broker.background_tasks import changing
 from flowlog.broker.node import Node
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Followed
+from flowlog.broker.retention_holds import HeldOffsets
 from flowlog.broker.storage.compaction.plan import (
     DirtyRange,
     find_dirty,
@@ -30,6 +31,7 @@ from flowlog.broker.storage.compaction.plan import (
 )
 from flowlog.broker.storage.compaction.swap import swap_in
 from flowlog.broker.storage.partition_log import PartitionLog
+from flowlog.broker.storage.segment_policy import NOT_HELD
 from flowlog.errors import KafkaError, StorageError
 
 from .cleaner_process import CleanerProcess, CleaningFailedError
@@ -51,6 +53,7 @@ class _Candidate:
     log: PartitionLog
     dirty: DirtyRange
     generation: int
+    held_from: int
 
     @property
     def is_truncated(self) -> bool:
@@ -85,20 +88,22 @@ class LogCleaner:
 
     async def clean_all(self) -> None:
         """Clean every log that is due, each at most once, unless a backup holds them."""
-        for partition in await self._due_partitions():
+        due = await self._due_partitions()
+        held = await self._node.holds.look_up(partition.log for partition in due)
+        for partition in due:
             if self._node.backups.holds:
                 return
-            if (chosen := self._candidate(partition)) is None:
+            if (chosen := self._candidate(partition, held.for_compaction(partition.log))) is None:
                 continue
             try:
-                await self._clean(chosen)
+                await self._clean(chosen, held)
                 self._failed.pop(chosen.log, None)
             except (CleaningFailedError, OSError, KafkaError) as error:
                 if not (chosen.log.is_closed or chosen.is_truncated):  # Else its files are gone.
                     self._log_failure(chosen.log, str(error))
 
     async def _due_partitions(self) -> list[Partition | Followed]:
-        """The dirtiest first. One search serves a whole round, however many logs are due."""
+        """The dirtiest first, as if none were held. One search serves a whole round."""
         due: list[tuple[DirtyRange, Partition | Followed]] = []
         for partition in self._node.partitions.local_replicas():
             if partition.log.config.is_compacted:
@@ -109,19 +114,21 @@ class LogCleaner:
             replica for _, replica in sorted(due, key=lambda pair: _need(pair[0]), reverse=True)
         ]
 
-    def _candidate(self, partition: Partition | Followed) -> _Candidate | None:
+    def _candidate(
+        self, partition: Partition | Followed, held_from: int = NOT_HELD
+    ) -> _Candidate | None:
         log = partition.log
         if not log.config.is_compacted or log.has_remote_part:
             return None
-        dirty = self._due_range(partition)
-        return None if dirty is None else _Candidate(log, dirty, log.flusher.generation)
+        dirty = self._due_range(partition, held_from)
+        return None if dirty is None else _Candidate(log, dirty, log.flusher.generation, held_from)
 
-    def _due_range(self, partition: Partition | Followed) -> DirtyRange | None:
+    def _due_range(self, partition: Partition | Followed, held_from: int) -> DirtyRange | None:
         log = partition.log
         now_ms = self._expiry_ms()
         try:
             roll_if_overdue(log, now_ms)
-            dirty = find_dirty(log, partition.last_stable_offset, now_ms)
+            dirty = find_dirty(log, partition.last_stable_offset, now_ms, held_from=held_from)
         except (StorageError, KafkaError) as error:
             self._log_failure(log, str(error))
             return None
@@ -131,7 +138,7 @@ class LogCleaner:
         clock = self._clock
         return self._node.expiry.at(now_ms=clock.now_ms(), monotonic_ms=clock.monotonic_ms())
 
-    async def _clean(self, chosen: _Candidate) -> None:
+    async def _clean(self, chosen: _Candidate, held: HeldOffsets) -> None:
         """Clean one log and record the offset it is cleaned to.
 
         Raises:
@@ -158,11 +165,12 @@ class LogCleaner:
         cleaned_to = log.cleaned_to
         async with aclosing(self._process.clean(job)) as groups:
             async for group in groups:
-                is_stale = chosen.is_truncated or bool(self._node.backups.holds)
+                is_newly_held = held.for_compaction(log) < chosen.held_from
+                is_stale = chosen.is_truncated or is_newly_held or bool(self._node.backups.holds)
                 with changing(log.name):
                     is_swapped = swap_in(log, group, is_stale=is_stale)
                 if not is_swapped:
-                    await self._process.kill()  # Its segments are gone, or a backup reads them.
+                    await self._process.kill()  # Its segments are gone, or somebody needs them.
                     return
                 self._node.backups.note_cleaning(log)
                 before_bytes += group.size_before_bytes

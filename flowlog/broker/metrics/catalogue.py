@@ -54,6 +54,7 @@ METRICS: Final = (
     _metric("group_lag_records", "Records that a group has not read. Reported by its coordinator.", "group", "topic"),
     _metric("group_lag_seconds", "How long the oldest of those records has waited.", "group", "topic"),
     _metric("group_deleted_unread_records", "Records that were deleted before the group read them. It is 0 again when the group commits past them.", "group", "topic"),
+    _metric("holds_released_total", "Times that this broker gave up records that a group held, because a disk ran short.", "group", "topic"),
     _metric("group_lag_unknown", "Pairs of group and topic without a lag: a leader did not answer, or there are too many."),
     _metric("groups", "Groups that this broker coordinates.", "state"),
     _metric("partitions_led", "Partitions that this broker leads."),

@@ -98,6 +98,7 @@ class Collector:
         found |= {name: [((), value)] for name, value in values.items()}
         found["broker_info"] = [((str(self._services.node_id), self._services.cluster_id), 1)]
         found["elections_total"] = _labelled(self._elections)
+        found["holds_released_total"] = [*self._node.holds.release_counts.most_common(SERIES_MAX)]
         throttled_ms = self._services.rate_limits.throttled_ms
         found["throttled_seconds_total"] = [((key,), throttled_ms[key] / 1000) for key in QUOTAS]
         found["fsync_duration_seconds"] = [_histogram(self._node.group_commit.durations)]

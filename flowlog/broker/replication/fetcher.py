@@ -491,6 +491,8 @@ class ReplicaFetcher:
             self._partitions.truncate(followed, end_offset, leader_end=leader_end)
             return
         records = cast(Buffer, row.records)
+        if log.log_start_offset < min(row.log_start_offset, followed.high_watermark):
+            self._follow_start(followed, row)  # The append may need the room that this makes.
         if followed.is_copy and records and followed.would_skip_offsets(records):
             logger.warning("storage.copy: %s was compacted since, and is fetched again", log.name)
             self._partitions.fetch_again(followed, row.log_start_offset)
@@ -507,10 +509,13 @@ class ReplicaFetcher:
         if high_watermark > followed.high_watermark:
             followed.advance(high_watermark)
         if row.log_start_offset > log.log_start_offset:
-            followed.has_unsynced_start = True
-            log.delete_records_before(min(row.log_start_offset, followed.high_watermark))
-            if followed.reader is not None:
-                followed.reader.wake_all()
+            self._follow_start(followed, row)
+
+    def _follow_start(self, followed: Followed, row: FetchPartitionResult) -> None:
+        followed.has_unsynced_start = True
+        followed.log.delete_records_before(min(row.log_start_offset, followed.high_watermark))
+        if followed.reader is not None:
+            followed.reader.wake_all()
 
     async def handle_out_of_range(self, peer: Peer, followed: Followed) -> None:
         """Recover when the replica ends after the leader's log end or before its log start."""

@@ -68,7 +68,7 @@ from .producer_snapshots import SnapshotStore, aborted_of, ensure_snapshot, rebu
 from .producer_state import CachedBatch, ProducerStateTable
 from .record_reading import NeedsThreadError, conform_in_thread, conform_inline, in_thread
 from .recovery_point import RecoveryPointFile
-from .segment_policy import Reason, SegmentFacts, deletable, must_roll
+from .segment_policy import NOT_HELD, Reason, SegmentFacts, deletable, must_roll
 
 BATCH_BYTES_MAX: Final = 2**31 - 1
 NEVER_CLEAN: Final = -1
@@ -914,11 +914,14 @@ class PartitionLog:
         self.log_start_offset = max(self.log_start_offset, offset)
         return self.log_start_offset
 
-    def apply_retention(self, now_ms: int, high_watermark: int) -> int:
+    def apply_retention(
+        self, now_ms: int, high_watermark: int, *, held_from: int = NOT_HELD
+    ) -> int:
         """Delete the oldest segments that are too old, too many bytes, or below the log start.
 
-        Returns the number deleted. Nothing at or above the high watermark is deleted. While the
-        log has a remote part, `tiering` applies its retention.
+        Returns the number deleted. Nothing at or above the high watermark is deleted, and nothing
+        from `held_from` on for its age. While the log has a remote part, `tiering` applies its
+        retention.
         """
         if self.is_closed or self._health.failure is not None or self.has_remote_part:
             return 0
@@ -930,6 +933,7 @@ class PartitionLog:
                 now_ms=now_ms,
                 high_watermark=high_watermark,
                 log_start_offset=self.log_start_offset,
+                held_from=held_from,
             )
             if reasons:
                 start_offset = self.segments[0].base_offset

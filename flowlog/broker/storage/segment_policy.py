@@ -9,11 +9,15 @@ import enum
 import zlib
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Final
 
 from flowlog.broker.storage.segment.index import OFFSET_ENTRY_BYTES, TIME_ENTRY
 from flowlog.broker.storage.segment.segment import LogSegment
 
-from .log_config import LogConfig
+from .log_config import UNLIMITED, LogConfig
+
+NOT_HELD: Final = UNLIMITED
+"""The first held offset of a log that no group holds."""
 
 
 def must_roll(
@@ -85,11 +89,12 @@ def deletable(
     now_ms: int,
     high_watermark: int,
     log_start_offset: int,
+    held_from: int = NOT_HELD,
 ) -> list[Reason]:
     """Why each segment is deletable, from the oldest on; it stops at the first that is not.
 
     Nothing that ends above the high watermark is deleted. The last segment may be counted too if it
-    holds anything: the log rolls first then.
+    has anything: the log rolls first then. No record from `held_from` on is deleted for its age.
 
     Source: UnifiedLog.deleteOldSegments in apache/kafka.
     """
@@ -103,7 +108,7 @@ def deletable(
             reasons.append(Reason.LOG_START)
         elif surplus_bytes >= segment.size_bytes:
             reasons.append(Reason.SIZE)
-        elif _is_expired(segment, config, now_ms):
+        elif segment.end_offset <= held_from and _is_expired(segment, config, now_ms):
             reasons.append(Reason.AGE)
         else:
             break

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from flowlog.broker.storage.epoch_cache import UNDEFINED_EPOCH, LeaderEpochCache
 from flowlog.broker.storage.log_config import LogConfig
-from flowlog.broker.storage.segment_policy import SegmentFacts, deletable
+from flowlog.broker.storage.segment_policy import NOT_HELD, SegmentFacts, deletable
 
 from .head import Entry, Head
 
@@ -106,6 +106,7 @@ def retained_from(
     now_ms: int,
     high_watermark: int,
     log_start_offset: int,
+    held_from: int = NOT_HELD,
 ) -> int:
     """The log start after retention, which counts each offset once, in whichever tier.
 
@@ -124,6 +125,7 @@ def retained_from(
         now_ms=now_ms,
         high_watermark=high_watermark,
         log_start_offset=log_start_offset,
+        held_from=held_from,
     )
     return max(log_start_offset, facts[len(reasons) - 1].end_offset if reasons else 0)
 

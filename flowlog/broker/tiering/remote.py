@@ -17,6 +17,7 @@ from flowlog.broker.backup_holds import BackupHolds
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.controller.tiered_topics import recorded_store_id, required_store_id
+from flowlog.broker.retention_holds import RetentionHolds
 from flowlog.broker.storage.log_manager import LogManager
 
 from .ownership import OWNER, Owner, check_owner
@@ -49,9 +50,11 @@ class Remote:
         image: MetadataImage,
         directories: LogManager,
         backups: BackupHolds,
+        holds: RetentionHolds,
     ) -> None:
         self.store = store
         self.directories = directories
+        self.holds = holds
         self._image = image
         self._backups = backups
         first_check_s = config.integer("log.retention.check.interval.ms") / 1000

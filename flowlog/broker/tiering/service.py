@@ -27,6 +27,7 @@ from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.tiered_topics import decide_store
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Followed, Partitions
+from flowlog.broker.retention_holds import RetentionHolds
 from flowlog.broker.storage.files.names import parse_directory_name
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import PartitionLog, RemotePart
@@ -59,9 +60,12 @@ class Tiering:
         clock: Clock,
         expiry: ExpiryTime,
         backups: BackupHolds,
+        holds: RetentionHolds,
     ) -> None:
         self.store = open_store(config.string(STORE_URL), is_private=True, fails_fast=True)
-        self._remote = Remote(self.store, config, controller.image, partitions.directories, backups)
+        self._remote = Remote(
+            self.store, config, controller.image, partitions.directories, backups, holds
+        )
         self.counters = self._remote.counters
         threads = StoreThreads(config.integer("remote.log.reader.threads"))
         cache_bytes = config.integer("remote.log.reader.cache.bytes")

@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import anyio
 import pytest
@@ -14,8 +15,10 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.base.clock import ExpiryTime, SystemClock
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.embedded import Broker
 from flowlog.broker.maintenance.housekeeping import HOUR_MS, Housekeeping
+from flowlog.broker.retention_holds import RetentionHolds
 from flowlog.broker.server import BrokerServer
 from flowlog.broker.storage.directory_files import RECOVERY_POINTS, read_offsets
 from flowlog.broker.storage.files.os_file_system import OsFiles
@@ -139,16 +142,17 @@ async def test_retention_does_not_believe_a_jump_of_the_clock_right_after_the_st
     seen: list[int] = []
     retained = anyio.Event()
 
-    def apply_retention(now_ms: int, high_watermark: int) -> None:
+    def apply_retention(now_ms: int, high_watermark: int, held_from: int) -> None:
         seen.append(now_ms)
         retained.set()
 
     log = SimpleNamespace(apply_retention=apply_retention, expire_producers=lambda now_ms: 0)
     node: Any = SimpleNamespace(
         config=BrokerConfig.from_properties({"log.retention.check.interval.ms": "1"}),
-        partitions=SimpleNamespace(
-            local_replicas=lambda: [SimpleNamespace(log=log, high_watermark=0)]
+        partitions=MagicMock(
+            local_replicas=lambda: [SimpleNamespace(topic="kept", log=log, high_watermark=0)]
         ),
+        holds=RetentionHolds(MetadataImage(), MagicMock()),
         expiry=ExpiryTime(),
         directory=SimpleNamespace(note_clock_ahead=lambda **times: None),
         reserve=SimpleNamespace(keep=lambda: None),

@@ -9,9 +9,11 @@ import pytest
 
 from flowlog.base.clock import ExpiryTime
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.maintenance.housekeeping import Housekeeping
 from flowlog.broker.maintenance.log_cleaner import LogCleaner
 from flowlog.broker.replication.partitions import Followed
+from flowlog.broker.retention_holds import RetentionHolds
 from flowlog.broker.storage.log_config import LogConfig
 from tests.broker.replication.test_partitions import CLICKS, ME, OTHER, Broker
 from tests.broker.storage.small_logs import abort
@@ -34,6 +36,7 @@ def following(config: LogConfig) -> tuple[Any, Followed]:
         expiry=ExpiryTime(),
         group_commit=AsyncMock(),
         backups=Mock(holds={}),
+        holds=RetentionHolds(MetadataImage(), Mock()),
         config=BrokerConfig.from_properties({}),
     )
     return node, followed
@@ -70,7 +73,7 @@ async def test_a_replica_that_moves_away_while_it_is_cleaned_is_no_failure(
     node, followed = following(LogConfig(cleanup_policy=frozenset({"compact"})))
     followed.advance(6)
 
-    async def find_no_files(_: object) -> None:
+    async def find_no_files(*_: object) -> None:
         if has_moved:
             followed.log.drop_files()
         raise FileNotFoundError

@@ -16,6 +16,7 @@ from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.segment.damage import DamagedOffsetsError
 from flowlog.broker.storage.segment.segment import LogSegment
+from flowlog.broker.storage.segment_policy import NOT_HELD
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +36,12 @@ class DirtyRange:
         return self.dirty_bytes / max(1, self.clean_bytes + self.dirty_bytes)
 
 
-def find_dirty(log: PartitionLog, end_offset: int, now_ms: int) -> DirtyRange | None:
+def find_dirty(
+    log: PartitionLog, end_offset: int, now_ms: int, *, held_from: int = NOT_HELD
+) -> DirtyRange | None:
     """The cleanable range below `end_offset`, the last stable offset; None if empty.
+
+    It ends before the segment that has `held_from`, unless `max.compaction.lag.ms` has passed there.
 
     Raises:
         KafkaError: CORRUPT_MESSAGE; a log with damage is not cleaned.
@@ -53,6 +58,13 @@ def find_dirty(log: PartitionLog, end_offset: int, now_ms: int) -> DirtyRange | 
         facts = [_facts(segment) for segment in sealed]
     except DISK_ERRORS as error:
         raise log.errors.translate("look at", error) from error
+    for sealed_facts in facts:
+        is_held = sealed_facts.next_offset > held_from
+        if is_held and not _is_overdue(sealed_facts.first_written_ms, log.config, now_ms):
+            if sealed_facts.base_offset <= log.cleaned_to:
+                return None
+            end_offset = min(end_offset, sealed_facts.base_offset)
+            break
     return _dirty_range(
         facts, cleaned_to=log.cleaned_to, end_offset=end_offset, config=log.config, now_ms=now_ms
     )

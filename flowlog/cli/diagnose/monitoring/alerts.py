@@ -150,6 +150,14 @@ ALERTS: Final = (
         "Lower the retention of the topics with the largest `flowlog_log_size_bytes`, or add space.",
     ),
     Alert(
+        "FlowlogHoldReleased",
+        "critical",
+        "0m",
+        _counted("flowlog_holds_released_total"),
+        "A disk of {{ $labels.instance }} ran short, so it gave up records of {{ $labels.topic }} that {{ $labels.group }} had not read.",
+        "Add space, and start that group or delete it. The log line `retention.released` has the offsets.",
+    ),
+    Alert(
         "FlowlogUploadsLagging",
         "warning",
         "5m",
