@@ -44,7 +44,8 @@ Target = int | tuple[int, str] | None
 
 
 class Client:
-    def __init__(self, node_ids: Sequence[int]) -> None:
+    def __init__(self, node_ids: Sequence[int], topic: str = TOPIC) -> None:
+        self._topic = topic
         self._node_ids = node_ids
         self._peers = Peers("client")
         self._routes: dict[Target, int] = {}
@@ -83,7 +84,7 @@ class Client:
             query = m.FindCoordinatorRequest(key_type=target[0], key=target[1])
             return int((await self._send(node_id, FIND_COORDINATOR, query)).node_id)
         if target is not None:
-            topics = (messages.metadata.MetadataRequestTopic(name=TOPIC),)
+            topics = (messages.metadata.MetadataRequestTopic(name=self._topic),)
             request = messages.metadata.MetadataRequest(
                 topics=topics, allow_auto_topic_creation=False
             )

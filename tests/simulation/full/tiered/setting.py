@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.controller.image import ResourceType
 from flowlog.broker.maintenance import housekeeping
 from flowlog.broker.tiering import head_writer
 from flowlog.wire import messages
@@ -45,16 +46,22 @@ def tiered_cluster(
         yield brokers, store
 
 
-async def configure(client: Client, settings: Mapping[str, str]) -> None:
+async def configure(
+    client: Client,
+    settings: Mapping[str, str],
+    *,
+    kind: int = ResourceType.TOPIC,
+    name: str = TOPIC,
+) -> None:
     m = messages.incremental_alter_configs.request
     rows = tuple(
         m.AlterableConfig(name=k, config_operation=0, value=v) for k, v in settings.items()
     )
-    resource = m.AlterConfigsResource(resource_type=2, resource_name=TOPIC, configs=rows)
+    resource = m.AlterConfigsResource(resource_type=kind, resource_name=name, configs=rows)
     request = m.IncrementalAlterConfigsRequest(resources=(resource,), validate_only=False)
     row = await client.call(None, ALTER_CONFIGS, request, lambda r: r.responses[0])
     if row.error_code == ErrorCode.not_controller:
-        await configure(client, settings)
+        await configure(client, settings, kind=kind, name=name)
     else:
         assert not row.error_code, row
 
