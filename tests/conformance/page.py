@@ -50,9 +50,9 @@ The broker accepts these clients as Apache Kafka 3.9 does. Kafka 4 has dropped t
 | Faust with aiokafka before 0.13 | CreateTopics 1 | faust-streaming 0.15.3, aiokafka 0.12 |
 | ruby-kafka | version 0 of CreateTopics, DeleteTopics and DescribeConfigs | not tested |
 
-The broker takes a batch's largest timestamp from its records, because searches by time and retention use it.
+The broker takes a batch's largest timestamp from its records, because searches by time use it.
 Without the [native codec](install.md), it believes a plausible one in a batch of over 16 records, or of over 16 KB when compressed.
-If it is too low, a search by time can miss records of that batch, and retention can delete them early by as much.
+If it is too low, a search by time can miss records of that batch.
 
 ## What is refused
 
@@ -108,6 +108,9 @@ $ kafka-configs.sh --bootstrap-server 127.0.0.1:9092 --alter --entity-type group
 
 Such a group may have a session timeout as low as 1 second; Kafka's bound is 45 seconds
 (`group.consumer.min.session.timeout.ms`).
+
+[Retention counts from a segment's last write](operating/retention.md) unless its timestamps are later, where Kafka goes by the timestamps alone. So do the compaction lags.
+The built-in retention and compaction wait for a group that lists the topic in its setting `consumer.topics.held`. Deleting a group removes that setting.
 """
 
 

@@ -118,6 +118,7 @@ def test_a_count_raises_its_alert_even_if_no_scrape_saw_it_grow(tmp_path):
         "DataLoss": "stream_losses_total{",
         "UncleanElection": 'elections_total{clean="false", ',
         "BrokerTaskFailing": "task_failures_total{",
+        "HoldReleased": 'holds_released_total{group="shop", topic="orders", ',
     }
     firing = {
         "first": ("_x85 1x5", "_x85 1+1x5"),

@@ -23,6 +23,7 @@ SIMULATIONS = {
     "cluster": ("tests.simulation", 20),
     "brokers": ("tests.simulation.full", 4),
     "tiered": ("tests.simulation.full.tiered", 4),
+    "held": ("tests.simulation.full.held", 4),
     "commands": ("tests.simulation.commands", 4),
     "workers": ("tests.streams.simulation", 20),
     "columns": ("tests.streams.simulation --declared", 20),

@@ -83,8 +83,8 @@ class Remote:
     def may_expire(self) -> bool:
         """Whether retention may delete remote records now.
 
-        It may not during a backup, nor before the first retention check: a restore may need that
-        time.
+        It may not during a backup, nor before the first retention check: an operator may need
+        that time to raise a retention.
         """
         return not self._backups.retention_holds and anyio.current_time() >= self._expires_from_s
 
