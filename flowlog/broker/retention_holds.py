@@ -21,12 +21,14 @@ from flowlog.broker.replication.partitions import Followed
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.segment_policy import NOT_HELD
 
-type LogsByGroup = Mapping[str, Sequence[PartitionLog]]
+type Replica = Partition | Followed
+"""It has its topic's name from the metadata. A log may have lost its own in a power cut."""
+type ReplicasByGroup = Mapping[str, Sequence[Replica]]
 type Committed = dict[tuple[str, PartitionLog], int]
 """Offsets by group and log. One is missing if there is none, or its coordinator did not answer."""
 
 
-async def _none_committed(_: LogsByGroup) -> Committed:
+async def _none_committed(_: ReplicasByGroup) -> Committed:
     return {}
 
 
@@ -34,7 +36,7 @@ class RetentionHolds:
     """The groups that hold this broker's logs."""
 
     def __init__(self, image: MetadataImage, configs: ConfigAdmin) -> None:
-        self.fetch_committed: Callable[[LogsByGroup], Awaitable[Committed]] = _none_committed
+        self.fetch_committed: Callable[[ReplicasByGroup], Awaitable[Committed]] = _none_committed
         """Asks the coordinators. The server sets it."""
         self.has_current_metadata: Callable[[], bool] = lambda: True
         """False while groups may hold topics without this broker's knowledge. The server sets it."""
@@ -69,12 +71,12 @@ class RetentionHolds:
         """Whether the topic may be held, and nobody has set its `retention.ms`."""
         return self.may_be_held(topic) and not self._configs.is_set(topic, "retention.ms")
 
-    async def look_up(self, logs: Iterable[PartitionLog]) -> HeldOffsets:
-        """Ask how far the groups that hold these logs have read. It waits a few seconds at most."""
-        wanted: dict[str, list[PartitionLog]] = {}
-        for log in logs:
-            for group in self.groups_by_topic.get(log.topic, ()):
-                wanted.setdefault(group, []).append(log)
+    async def look_up(self, replicas: Iterable[Replica]) -> HeldOffsets:
+        """Ask how far the groups that hold these replicas have read. It waits a few seconds at most."""
+        wanted: dict[str, list[Replica]] = {}
+        for replica in replicas:
+            for group in self.groups_by_topic.get(replica.topic, ()):
+                wanted.setdefault(group, []).append(replica)
         return HeldOffsets(self, await self.fetch_committed(wanted) if wanted else {})
 
     def release_for_compaction(self, log: PartitionLog, end_offset: int) -> None:
@@ -97,26 +99,29 @@ class HeldOffsets:
         self._holds = holds
         self._committed = committed
 
-    def for_retention(self, replica: Partition | Followed) -> int:
+    def for_retention(self, replica: Replica) -> int:
         """The offset from which no record expires. A follower waits for its leader's log start."""
         if not self._holds.stops_retention(replica.topic):
             return NOT_HELD
         is_leader = isinstance(replica, Partition) and replica.is_led_here
-        return self._first_unread(replica.log) if is_leader else 0
+        return self._first_unread(replica) if is_leader else 0
 
-    def for_compaction(self, log: PartitionLog) -> int:
+    def for_compaction(self, replica: Replica) -> int:
         """The offset from which no record is compacted, on a leader and a follower alike."""
-        if not self._holds.may_be_held(log.topic):
+        if not self._holds.may_be_held(replica.topic):
             return NOT_HELD
-        return max(self._first_unread(log), self._holds.released_for_compaction(log))
+        return max(self._first_unread(replica), self._holds.released_for_compaction(replica.log))
 
-    def groups_before(self, log: PartitionLog, end_offset: int) -> list[str]:
+    def groups_before(self, replica: Replica, end_offset: int) -> list[str]:
         """The groups that hold records below this offset."""
-        groups = self._holds.groups_by_topic.get(log.topic, ())
-        return [group for group in groups if self._committed.get((group, log), 0) < end_offset]
+        groups = self._holds.groups_by_topic.get(replica.topic, ())
+        return [group for group in groups if self._offset_of(group, replica) < end_offset]
 
-    def _first_unread(self, log: PartitionLog) -> int:
+    def _offset_of(self, group: str, replica: Replica) -> int:
+        return self._committed.get((group, replica.log), 0)
+
+    def _first_unread(self, replica: Replica) -> int:
         if not self._holds.has_current_metadata():
             return 0
-        groups = self._holds.groups_by_topic.get(log.topic, ())
-        return min((self._committed.get((group, log), 0) for group in groups), default=0)
+        groups = self._holds.groups_by_topic.get(replica.topic, ())
+        return min((self._offset_of(group, replica) for group in groups), default=0)

@@ -16,9 +16,8 @@ from flowlog.broker.cluster.transactions import leader_of
 from flowlog.broker.groups.coordinator import GroupCoordinator
 from flowlog.broker.groups.requests import WantedOffsets
 from flowlog.broker.peers import PLAIN_DIALER, PeerError, Peers
-from flowlog.broker.retention_holds import Committed, LogsByGroup
+from flowlog.broker.retention_holds import Committed, Replica, ReplicasByGroup
 from flowlog.broker.shard_runtime.runtime import result_of
-from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
 
@@ -50,17 +49,17 @@ class CommittedOffsets:
         finally:
             self._peers.close()
 
-    async def fetch(self, wanted: LogsByGroup) -> Committed:
+    async def fetch(self, wanted: ReplicasByGroup) -> Committed:
         """The offsets that the coordinators tell in time."""
         found: Committed = {}
-        remote = defaultdict[int, dict[str, Sequence[PartitionLog]]](dict)
+        remote = defaultdict[int, dict[str, Sequence[Replica]]](dict)
         with anyio.move_on_after(TIMEOUT_S):
             async with anyio.create_task_group() as tasks:
-                for group, logs in wanted.items():
+                for group, replicas in wanted.items():
                     if (coordinator := self._coordinator_of(group)) == self._node_id:
-                        tasks.start_soon(self._fetch_here, group, logs, found)
+                        tasks.start_soon(self._fetch_here, group, replicas, found)
                     else:
-                        remote[coordinator][group] = logs
+                        remote[coordinator][group] = replicas
                 for coordinator, groups in remote.items():
                     tasks.start_soon(self._fetch_from, coordinator, groups, found)
         return found
@@ -72,15 +71,17 @@ class CommittedOffsets:
         image = self._cluster.controller.image
         return leader_of(image, OFFSETS_TOPIC, index, or_else=self._node_id)
 
-    async def _fetch_here(self, group: str, logs: Sequence[PartitionLog], found: Committed) -> None:
+    async def _fetch_here(self, group: str, replicas: Sequence[Replica], found: Committed) -> None:
         with suppress(KafkaError):
-            fetched = await result_of(self._groups.fetch_offsets(group, _by_topic(logs)))
-            for log in logs:
-                committed = fetched.topics.get(log.topic, {}).get(log.partition)
+            fetched = await result_of(self._groups.fetch_offsets(group, _by_topic(replicas)))
+            for replica in replicas:
+                committed = fetched.topics.get(replica.topic, {}).get(replica.index)
                 if committed is not None and committed.offset >= 0:
-                    found[group, log] = committed.offset
+                    found[group, replica.log] = committed.offset
 
-    async def _fetch_from(self, coordinator: int, wanted: LogsByGroup, found: Committed) -> None:
+    async def _fetch_from(
+        self, coordinator: int, wanted: ReplicasByGroup, found: Committed
+    ) -> None:
         assert self._cluster is not None, "a single broker coordinates every group"
         if (address := self._cluster.address_of(coordinator)) is None:
             return
@@ -98,20 +99,20 @@ class CommittedOffsets:
             for row in topic.partitions
             if not (group.error_code or row.error_code)
         }
-        for group, logs in wanted.items():
-            for log in logs:
-                if (offset := offsets.get((group, log.topic_id, log.partition), -1)) >= 0:
-                    found[group, log] = offset
+        for group, replicas in wanted.items():
+            for replica in replicas:
+                if (offset := offsets.get((group, replica.topic_id, replica.index), -1)) >= 0:
+                    found[group, replica.log] = offset
 
 
-def _by_topic(logs: Sequence[PartitionLog]) -> list[WantedOffsets]:
+def _by_topic(replicas: Sequence[Replica]) -> list[WantedOffsets]:
     indexes = defaultdict[tuple[str, UUID], list[int]](list)
-    for log in logs:
-        indexes[log.topic, log.topic_id].append(log.partition)
+    for replica in replicas:
+        indexes[replica.topic, replica.topic_id].append(replica.index)
     return [WantedOffsets(name, own, topic_id) for (name, topic_id), own in indexes.items()]
 
 
-def _request(wanted: LogsByGroup) -> Any:
+def _request(wanted: ReplicasByGroup) -> Any:
     m = messages.offset_fetch
     groups = (
         m.OffsetFetchRequestGroup(
@@ -120,9 +121,9 @@ def _request(wanted: LogsByGroup) -> Any:
                 m.OffsetFetchRequestTopics(
                     topic_id=topic.topic_id, partition_indexes=tuple(topic.partitions)
                 )
-                for topic in _by_topic(logs)
+                for topic in _by_topic(replicas)
             ),
         )
-        for group, logs in wanted.items()
+        for group, replicas in wanted.items()
     )
     return m.OffsetFetchRequest(groups=tuple(groups), require_stable=False)

@@ -120,7 +120,7 @@ class Housekeeping:
         now_ms = await self._expiry_ms()
         holds = self._node.holds
         held = await holds.look_up(
-            led.log
+            led
             for led in self._node.partitions
             if led.log.config.is_deleted_by_retention and holds.stops_retention(led.topic)
         )

@@ -8,8 +8,10 @@ Source: LogCleaner and LogCleanerManager in apache/kafka.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import anyio
@@ -21,7 +23,6 @@ from flowlog.broker.background_tasks import changing
 from flowlog.broker.node import Node
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Followed
-from flowlog.broker.retention_holds import HeldOffsets
 from flowlog.broker.storage.compaction.plan import (
     DirtyRange,
     find_dirty,
@@ -89,14 +90,14 @@ class LogCleaner:
     async def clean_all(self) -> None:
         """Clean every log that is due, each at most once, unless a backup holds them."""
         due = await self._due_partitions()
-        held = await self._node.holds.look_up(partition.log for partition in due)
+        held = await self._node.holds.look_up(due)
         for partition in due:
             if self._node.backups.holds:
                 return
-            if (chosen := self._candidate(partition, held.for_compaction(partition.log))) is None:
+            if (chosen := self._candidate(partition, held.for_compaction(partition))) is None:
                 continue
             try:
-                await self._clean(chosen, held)
+                await self._clean(chosen, partial(held.for_compaction, partition))
                 self._failed.pop(chosen.log, None)
             except (CleaningFailedError, OSError, KafkaError) as error:
                 if not (chosen.log.is_closed or chosen.is_truncated):  # Else its files are gone.
@@ -138,8 +139,10 @@ class LogCleaner:
         clock = self._clock
         return self._node.expiry.at(now_ms=clock.now_ms(), monotonic_ms=clock.monotonic_ms())
 
-    async def _clean(self, chosen: _Candidate, held: HeldOffsets) -> None:
+    async def _clean(self, chosen: _Candidate, held_from: Callable[[], int]) -> None:
         """Clean one log and record the offset it is cleaned to.
+
+        `held_from` gives the log's first held offset, which a new hold lowers meanwhile.
 
         Raises:
             CleaningFailedError, StorageError, KafkaError: cleaning failed; the log is intact.
@@ -165,7 +168,7 @@ class LogCleaner:
         cleaned_to = log.cleaned_to
         async with aclosing(self._process.clean(job)) as groups:
             async for group in groups:
-                is_newly_held = held.for_compaction(log) < chosen.held_from
+                is_newly_held = held_from() < chosen.held_from
                 is_stale = chosen.is_truncated or is_newly_held or bool(self._node.backups.holds)
                 with changing(log.name):
                     is_swapped = swap_in(log, group, is_stale=is_stale)

@@ -20,9 +20,8 @@ from kio.schema.errors import ErrorCode
 from flowlog.base.logs import RARELY
 from flowlog.broker.node import Node
 from flowlog.broker.peers import PLAIN_DIALER, PeerError, Peers
-from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Followed
-from flowlog.broker.retention_holds import HeldOffsets
+from flowlog.broker.retention_holds import HeldOffsets, Replica
 from flowlog.broker.storage.compaction.plan import find_dirty, is_due
 from flowlog.broker.storage.partition_log import PartitionLog, facts_of
 from flowlog.broker.storage.segment_policy import deletable
@@ -43,8 +42,6 @@ UNCOMPACTED_MIN_MS: Final = 600_000
 DELETE_RECORDS: Final = 21
 DELETE_RECORDS_VERSION: Final = 2
 TIMEOUT_S: Final = 3.0
-
-type Replica = Partition | Followed
 
 logger = logging.getLogger(__name__)
 
@@ -113,7 +110,7 @@ class ShortDisks:
         """First delete what nobody holds, and then release the oldest holds."""
         if not await self._all_kept(path, HeldOffsets(self._holds, {})):
             return False
-        held = await self._holds.look_up(replica.log for replica in self._replicas(path))
+        held = await self._holds.look_up(self._replicas(path))
         freed_bytes = 0
         for replica in self._replicas(path):
             freed_bytes += self._apply_retention(replica, held.for_retention(replica))
@@ -121,7 +118,7 @@ class ShortDisks:
         kept = await self._all_kept(path, held)
         # A follower also has records that were read, until its leader's next check.
         kept.sort(
-            key=lambda one: (bool(held.groups_before(one.replica.log, one.end_offset)), one.time_ms)
+            key=lambda one: (bool(held.groups_before(one.replica, one.end_offset)), one.time_ms)
         )
         released = await self._release_first(kept, missing_bytes - freed_bytes)
         for last in released:
@@ -148,17 +145,17 @@ class ShortDisks:
             log = replica.log
             # The store takes the records of a tiered log, and a release would delete those too.
             is_tiered = log.config.uploads or log.has_remote_part
-            if self._holds.may_be_held(log.topic) and not (is_tiered or log.is_closed):
+            if self._holds.may_be_held(replica.topic) and not (is_tiered or log.is_closed):
                 with suppress(KafkaError, OSError):  # Retention and the cleaner report damage.
                     found += self._expired(replica)
-                    found += self._uncompacted(replica, held.for_compaction(log))
+                    found += self._uncompacted(replica, held.for_compaction(replica))
                 await checkpoint()  # requests go first
         return found
 
     def _expired(self, replica: Replica) -> Iterator[_Kept]:
         """Each segment that is past its retention."""
         log = replica.log
-        if not self._holds.stops_retention(log.topic):
+        if not self._holds.stops_retention(replica.topic):
             return
         facts = list(map(facts_of, log.segments))
         reasons = deletable(
@@ -241,8 +238,8 @@ class ShortDisks:
             if self._reported.get(log) == last.end_offset:
                 return
             self._reported[log] = last.end_offset
-        for group in held.groups_before(log, last.end_offset):
-            self._holds.release_counts[group, log.topic] += 1
+        for group in held.groups_before(last.replica, last.end_offset):
+            self._holds.release_counts[group, last.replica.topic] += 1
             logger.error(
                 "retention.released: the disk of %s is short, so records of %s below offset %d are"
                 " %s although group %s has not read them. Add space, and start that group",

@@ -319,7 +319,8 @@ class LeaderTask(ReplicaTask):
         if log.has_remote_part and is_bounded and anyio.current_time() >= self._next_expiry_s:
             oldest = await self._catalogue.entries_around(head, 0)
             holds = self._remote.holds
-            held = await holds.look_up([log] if holds.stops_retention(log.topic) else [])
+            replica = self.replica
+            held = await holds.look_up([replica] if holds.stops_retention(replica.topic) else [])
             self._writer.check_leading()
             self._next_expiry_s = anyio.current_time() + self._remote.interval_s
             later = (
@@ -335,7 +336,7 @@ class LeaderTask(ReplicaTask):
                 now_ms=self._expiry_ms(),
                 high_watermark=self.replica.high_watermark,
                 log_start_offset=log.log_start_offset,
-                held_from=held.for_retention(self.replica),
+                held_from=held.for_retention(replica),
             )
             if self._remote.may_expire:
                 self._move_start(start_offset)

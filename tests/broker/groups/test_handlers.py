@@ -64,6 +64,9 @@ class Metadata:
     def topic_name(self, topic_id: UUID) -> str | None:
         return "t" if topic_id == TOPIC_ID else None
 
+    def overrides(self, resource_type: int, name: str) -> dict[str, str]:
+        return {}
+
 
 class Client:
     """Sends requests of any version to the handlers, as bytes, and reads the answers."""

@@ -153,6 +153,17 @@ async def test_retention_stops_at_the_lowest_offset_of_the_groups_that_hold_a_to
     assert await site.start_after_retention("orders") == 3
 
 
+async def test_a_log_that_has_lost_its_topics_name_is_held_all_the_same(site):
+    await site.fill("orders")
+    await site.hold("orders")
+    await site.commit("orders", 2)
+    site.log("orders").topic = str(site.log("orders").topic_id)  # As after a power cut.
+    site.pass_days(8)
+    assert await site.start_after_retention("orders") == 2
+    partition = site.node.partitions.find("orders", 0)
+    assert (await site.node.holds.look_up([partition])).for_compaction(partition) == 2
+
+
 async def test_records_that_were_read_stay_for_their_retention(site):
     await site.fill("orders")
     await site.hold("orders")

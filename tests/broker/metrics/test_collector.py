@@ -81,6 +81,7 @@ async def test_a_snapshot_has_the_whole_catalogue_and_counts_once(server):
         alter_settings, server.client, ResourceKind.TOPIC, "c", to_set=TIERED, to_reset=()
     )
     await asyncio.to_thread(wait_offloaded, server.bootstrap, 0, "c")
+    server.node.holds.release_counts["readers", "b"] += 1
     for _ in range(2):
         snapshot = await server.metrics.snapshot()
         assert snapshot.keys() == {metric.name for metric in METRICS}
@@ -93,6 +94,7 @@ async def test_a_snapshot_has_the_whole_catalogue_and_counts_once(server):
         assert sum(values["request_duration_seconds"]["produce",][:-1]) == 7
         assert values["group_lag_records"]["readers", "a"] == 4
         assert values["group_lag_seconds"]["readers", "b"] == 0
+        assert values["holds_released_total"] == {("readers", "b"): 1}
         assert values["partitions_led"][()] == 7
     await asyncio.to_thread(delete_topic, server.client, "a")
     assert all(

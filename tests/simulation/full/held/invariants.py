@@ -26,18 +26,18 @@ class HoldInvariants:
     def check(self, node: Node) -> None:
         for replica in node.partitions.local_replicas():
             log = replica.log
-            if log.topic not in TOPICS or log.is_closed:
+            if replica.topic not in TOPICS or log.is_closed:
                 continue
             start, cleanings, was_led = self._seen.get(log, (0, 0, False))
             is_led = isinstance(replica, Partition)
             now = self._seen[log] = log.log_start_offset, node.backups.cleanings.get(log, 0), is_led
             if now[0] > start:
-                self._check_start(log, is_led=is_led or was_led)
+                self._check_start(replica.topic, log, is_led=is_led or was_led)
             if now[1] > cleanings:
                 self._check_compaction(log)
 
-    def _check_start(self, log: PartitionLog, *, is_led: bool) -> None:
-        start, topic = log.log_start_offset, log.topic
+    def _check_start(self, topic: str, log: PartitionLog, *, is_led: bool) -> None:
+        start = log.log_start_offset
         is_read = start <= self._workload.first_unread(topic)
         assert is_read or self.was_bound_reached, f"{log} has deleted unread records"
         written = self._workload.written[topic]

@@ -22,8 +22,8 @@ _for_retention, _facts_of = HeldOffsets.for_retention, partition_log.facts_of
 
 
 def _unread_by(choose: Any, unknown: int) -> Any:
-    def first_unread(held: HeldOffsets, log: Any) -> int:
-        holders = held._holds.groups_by_topic.get(log.topic, ())
+    def first_unread(held: HeldOffsets, replica: Any) -> int:
+        holders, log = held._holds.groups_by_topic.get(replica.topic, ()), replica.log
         return int(choose((held._committed.get((one, log), unknown) for one in holders), default=0))
 
     return first_unread

@@ -113,9 +113,12 @@ class HoldScenario(Scenario):
             "release a hold",
         )
         self._wait(lambda: any(topic == HELD for _, topic in _releases(broker)), "count a release")
-        self._world.run(3)
-        self._stop(writing)
+        self._world.run(2)
         self._capacities.clear()
+        logger.info("another program keeps the disk of broker %d short", broker.node_id)
+        broker.files.free = FLOOR_BYTES + 500
+        self._world.run(2)
+        self._stop(writing)
         broker.files.free = broker.files.total
 
     def _has_only_unread(self) -> bool:
