@@ -77,7 +77,7 @@ class SegmentFacts:
 class Reason(enum.Enum):
     """Why a segment is deletable, for log messages."""
 
-    LOG_START = "deleted by DeleteRecords"
+    LOG_START = "below the log start"
     SIZE = "beyond retention.bytes"
     AGE = "older than retention.ms"
 

@@ -293,6 +293,24 @@ async def test_what_its_leader_has_deleted_goes_here_too(partitions: Partitions)
     assert partitions.followed[CLICKS, 0].log.log_start_offset == 4
 
 
+async def test_a_follower_with_a_full_disk_still_follows_its_leaders_start(
+    partitions: Partitions,
+) -> None:
+    followed = partitions.followed[CLICKS, 0]
+    log = followed.log
+    log.append_as_follower(records(0, 6), now_ms=0)
+    followed.advance(6)
+    files: Any = log.environment.files
+    files.free = 0
+    assert log.environment.free_space is not None
+    log.environment.free_space.ran_out()
+    leader = ScriptedLeader(
+        [{0: {"records": records(6, 1), "high_watermark": 7, "log_start_offset": 4}}]
+    )
+    await copy_until_done(partitions, leader)
+    assert (log.log_start_offset, log.log_end_offset) == (4, 6)
+
+
 async def test_each_broker_is_asked_for_what_it_leads(partitions: Partitions) -> None:
     partitions.followed[CLICKS, 1].leader = 3
     leader = ScriptedLeader([])

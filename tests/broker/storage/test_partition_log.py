@@ -511,11 +511,11 @@ def test_what_retention_deletes_is_logged_once_a_round_with_the_reasons(
     deleted = "retention: orders-0: deleted"
     assert [r.getMessage() for r in caplog.records if "retention" in r.getMessage()] == [
         f"{deleted} 1 segment(s) with {ends[0]} record(s), up to offset {ends[0] - 1}: "
-        "1 deleted by DeleteRecords",
+        "1 below the log start",
         f"{deleted} 1 segment(s) with {ends[1] - ends[0]} record(s), up to offset {ends[1] - 1}: "
         "1 beyond retention.bytes",
         f"{deleted} 3 segment(s) with {50 - ends[1]} record(s), up to offset 49: "
-        "1 deleted by DeleteRecords, 2 older than retention.ms",
+        "1 below the log start, 2 older than retention.ms",
     ]
 
 
