@@ -58,13 +58,10 @@ def find_dirty(
         facts = [_facts(segment) for segment in sealed]
     except DISK_ERRORS as error:
         raise log.errors.translate("look at", error) from error
-    for sealed_facts in facts:
-        is_held = sealed_facts.next_offset > held_from
-        if is_held and not _is_overdue(sealed_facts.first_written_ms, log.config, now_ms):
-            if sealed_facts.base_offset <= log.cleaned_to:
-                return None
-            end_offset = min(end_offset, sealed_facts.base_offset)
-            break
+    if (held := _first_held(facts, held_from, log.config, now_ms)) is not None:
+        if held.base_offset <= log.cleaned_to:  # Even a clean part has tombstones to be read.
+            return None
+        end_offset = min(end_offset, held.base_offset)
     return _dirty_range(
         facts, cleaned_to=log.cleaned_to, end_offset=end_offset, config=log.config, now_ms=now_ms
     )
@@ -166,6 +163,17 @@ def _facts(segment: LogSegment) -> SegmentFacts:
         first_written_ms=segment.first_written_ms,
         retained_from_ms=max(largest[0] if largest else 0, segment.modified_ms),
     )
+
+
+def _first_held(
+    segments: Sequence[SegmentFacts], held_from: int, config: LogConfig, now_ms: int
+) -> SegmentFacts | None:
+    """The first segment that has held records, and is not overdue."""
+    for segment in segments:
+        is_held = segment.next_offset > held_from
+        if is_held and not _is_overdue(segment.first_written_ms, config, now_ms):
+            return segment
+    return None
 
 
 def _dirty_range(

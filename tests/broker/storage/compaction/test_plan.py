@@ -49,6 +49,33 @@ def test_the_dirty_range_ends_at_unstable_or_recent_records(
     assert find_dirty(log, stable, 30) == expected
 
 
+@pytest.mark.parametrize(
+    ("cleaned_to", "held_from", "lag_ms", "end"),
+    [
+        pytest.param(0, 4, 100, 4, id="between segments"),
+        pytest.param(0, 3, 100, 2, id="inside a segment"),
+        pytest.param(0, 0, 100, None, id="nothing is read"),
+        pytest.param(4, 2, 100, None, id="the group was set back"),
+        pytest.param(0, 0, 15, 4, id="two segments are overdue"),
+    ],
+)
+def test_the_dirty_range_ends_before_a_held_segment(
+    memory_home: Any,
+    make_batch: Callable[..., bytes],
+    cleaned_to: int,
+    held_from: int,
+    lag_ms: int,
+    end: int | None,
+) -> None:
+    log = memory_home.open(config=LogConfig(max_compaction_lag_ms=lag_ms))
+    for now_ms in 0, 10, 20:
+        log.append_as_leader(make_batch(2, timestamp_ms=0), leader_epoch=0, now_ms=now_ms)
+        log.roll()
+    log.cleaned_to = cleaned_to
+    dirty = find_dirty(log, 6, 30, held_from=held_from)
+    assert (dirty and dirty.first_uncleanable_offset) == end
+
+
 def test_compaction_is_due_by_ratio_or_by_lag() -> None:
     assert is_due(DirtyRange(0, 1, 50, 50, False), LogConfig())
     assert not is_due(DirtyRange(0, 1, 51, 50, False), LogConfig())
