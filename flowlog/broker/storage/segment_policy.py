@@ -9,11 +9,15 @@ import enum
 import zlib
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Final
 
 from flowlog.broker.storage.segment.index import OFFSET_ENTRY_BYTES, TIME_ENTRY
 from flowlog.broker.storage.segment.segment import LogSegment
 
-from .log_config import LogConfig
+from .log_config import UNLIMITED, LogConfig
+
+NOT_HELD: Final = UNLIMITED
+"""The first held offset of a log that no group holds."""
 
 
 def must_roll(
@@ -28,7 +32,8 @@ def must_roll(
     """Whether the batch has to go into a new segment. An empty segment takes any batch.
 
     Age counts from the first batch's timestamp to that of the incoming one, so that replayed old
-    data rolls by its own timestamps; without timestamps, to the broker's.
+    data rolls by its own timestamps. It also counts by the broker's clock: a segment that keeps
+    getting records with the same old timestamp would otherwise never expire.
 
     Source: LogSegment.shouldRoll in apache/kafka, storage.
     """
@@ -41,7 +46,8 @@ def must_roll(
         first_ms = segment.first_batch_timestamp()
     if first_ms is not None and first_ms >= 0:
         reference_ms = max_timestamp_ms if max_timestamp_ms >= 0 else now_ms
-        left_ms = config.max_segment_ms - (reference_ms - first_ms)
+        age_ms = max(reference_ms - first_ms, now_ms - max(first_ms, segment.first_written_ms))
+        left_ms = config.segment_ms - age_ms
         if left_ms < config.max_jitter_ms and left_ms < _jitter_ms(segment, config):
             return True
     offset_index, time_index = segment.indexes()
@@ -60,17 +66,18 @@ def _jitter_ms(segment: LogSegment, config: LogConfig) -> int:
 
 @dataclass(frozen=True, slots=True)
 class SegmentFacts:
-    """The inputs of a retention decision. `largest_timestamp_ms` falls back on the file's own time."""
+    """The inputs of a retention decision."""
 
     end_offset: int
     size_bytes: int
-    largest_timestamp_ms: int
+    retained_from_ms: int
+    """The later of its records' largest timestamp and the time of its last write."""
 
 
 class Reason(enum.Enum):
     """Why a segment is deletable, for log messages."""
 
-    LOG_START = "deleted by DeleteRecords"
+    LOG_START = "below the log start"
     SIZE = "beyond retention.bytes"
     AGE = "older than retention.ms"
 
@@ -82,11 +89,12 @@ def deletable(
     now_ms: int,
     high_watermark: int,
     log_start_offset: int,
+    held_from: int = NOT_HELD,
 ) -> list[Reason]:
     """Why each segment is deletable, from the oldest on; it stops at the first that is not.
 
     Nothing that ends above the high watermark is deleted. The last segment may be counted too if it
-    holds anything: the log rolls first then.
+    has anything: the log rolls first then. No record from `held_from` on is deleted for its age.
 
     Source: UnifiedLog.deleteOldSegments in apache/kafka.
     """
@@ -100,7 +108,7 @@ def deletable(
             reasons.append(Reason.LOG_START)
         elif surplus_bytes >= segment.size_bytes:
             reasons.append(Reason.SIZE)
-        elif _is_expired(segment, config, now_ms):
+        elif segment.end_offset <= held_from and _is_expired(segment, config, now_ms):
             reasons.append(Reason.AGE)
         else:
             break
@@ -118,5 +126,5 @@ def _is_expired(segment: SegmentFacts, config: LogConfig, now_ms: int) -> bool:
     return (
         config.is_deleted_by_retention
         and config.retention_ms >= 0
-        and now_ms - segment.largest_timestamp_ms > config.retention_ms
+        and now_ms - segment.retained_from_ms > config.retention_ms
     )

@@ -16,6 +16,7 @@ from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.segment.damage import DamagedOffsetsError
 from flowlog.broker.storage.segment.segment import LogSegment
+from flowlog.broker.storage.segment_policy import NOT_HELD
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +36,12 @@ class DirtyRange:
         return self.dirty_bytes / max(1, self.clean_bytes + self.dirty_bytes)
 
 
-def find_dirty(log: PartitionLog, end_offset: int, now_ms: int) -> DirtyRange | None:
+def find_dirty(
+    log: PartitionLog, end_offset: int, now_ms: int, *, held_from: int = NOT_HELD
+) -> DirtyRange | None:
     """The cleanable range below `end_offset`, the last stable offset; None if empty.
+
+    It ends before the segment that has `held_from`, unless `max.compaction.lag.ms` has passed there.
 
     Raises:
         KafkaError: CORRUPT_MESSAGE; a log with damage is not cleaned.
@@ -53,9 +58,34 @@ def find_dirty(log: PartitionLog, end_offset: int, now_ms: int) -> DirtyRange | 
         facts = [_facts(segment) for segment in sealed]
     except DISK_ERRORS as error:
         raise log.errors.translate("look at", error) from error
+    if (held := _first_held(facts, held_from, log.config, now_ms)) is not None:
+        if held.base_offset <= log.cleaned_to:  # Even a clean part has tombstones to be read.
+            return None
+        end_offset = min(end_offset, held.base_offset)
     return _dirty_range(
         facts, cleaned_to=log.cleaned_to, end_offset=end_offset, config=log.config, now_ms=now_ms
     )
+
+
+def roll_if_overdue(log: PartitionLog, now_ms: int) -> None:
+    """Seal the active segment once it has waited for `max.compaction.lag.ms`, even in a quiet log.
+
+    Raises:
+        StorageError, KafkaError: disk I/O failed.
+    """
+    active = log.segments.active
+    if log.is_closed or log.failure is not None or not active.size_bytes:
+        return
+    if _is_overdue(active.first_written_ms, log.config, now_ms):
+        try:
+            log.roll()
+        except DISK_ERRORS as error:
+            raise log.errors.translate("roll", error) from error
+
+
+def _is_overdue(first_written_ms: int, config: LogConfig, now_ms: int) -> bool:
+    """Records' timestamps do not count: one that is far ahead would put an erasure off."""
+    return now_ms - first_written_ms > config.max_compaction_lag_ms
 
 
 def is_due(dirty: DirtyRange, config: LogConfig) -> bool:
@@ -114,29 +144,36 @@ def plan_cleaning(
 
 @dataclass(frozen=True, slots=True)
 class SegmentFacts:
-    """The offsets, size and timestamps of a sealed segment, for planning its compaction.
-
-    Timestamps are the records' largest, or the file's where they have none.
-    """
+    """The offsets, size and times of a sealed segment, for planning its compaction."""
 
     base_offset: int
     next_offset: int
     size_bytes: int
-    first_timestamp_ms: int
-    largest_timestamp_ms: int
+    first_written_ms: int
+    retained_from_ms: int
+    """The later of its records' largest timestamp and the time of its last write."""
 
 
 def _facts(segment: LogSegment) -> SegmentFacts:
     largest = segment.largest_timestamp() if segment.size_bytes else None
-    largest_ms = segment.modified_ms if largest is None else largest[0]
-    first_ms = segment.first_batch_timestamp()
     return SegmentFacts(
         segment.base_offset,
         segment.next_offset,
         segment.size_bytes,
-        first_timestamp_ms=largest_ms if first_ms is None or first_ms < 0 else first_ms,
-        largest_timestamp_ms=largest_ms,
+        first_written_ms=segment.first_written_ms,
+        retained_from_ms=max(largest[0] if largest else 0, segment.modified_ms),
     )
+
+
+def _first_held(
+    segments: Sequence[SegmentFacts], held_from: int, config: LogConfig, now_ms: int
+) -> SegmentFacts | None:
+    """The first segment that has held records, and is not overdue."""
+    for segment in segments:
+        is_held = segment.next_offset > held_from
+        if is_held and not _is_overdue(segment.first_written_ms, config, now_ms):
+            return segment
+    return None
 
 
 def _dirty_range(
@@ -165,7 +202,7 @@ def _dirty_range(
     dirty_bytes = sum(segment.size_bytes for segment in dirty)
     if first_dirty >= uncleanable or not dirty_bytes:
         return None
-    earliest_ms = min(segment.first_timestamp_ms for segment in dirty)
+    earliest_ms = min(segment.first_written_ms for segment in dirty)
     return DirtyRange(
         first_dirty_offset=first_dirty,
         first_uncleanable_offset=uncleanable,
@@ -173,7 +210,7 @@ def _dirty_range(
             facts.size_bytes for facts in cleanable if facts.next_offset <= first_dirty
         ),
         dirty_bytes=dirty_bytes,
-        is_overdue=now_ms - earliest_ms > config.max_compaction_lag_ms,
+        is_overdue=_is_overdue(earliest_ms, config, now_ms),
     )
 
 
@@ -183,7 +220,7 @@ def _cleanable(
     """The leading segments that start below `end_offset` and are past the compaction lag."""
     cleanable = []
     for segment in segments:
-        is_young = segment.largest_timestamp_ms > now_ms - config.min_compaction_lag_ms
+        is_young = segment.retained_from_ms > now_ms - config.min_compaction_lag_ms
         if segment.base_offset >= end_offset or (config.min_compaction_lag_ms and is_young):
             break
         cleanable.append(segment)
