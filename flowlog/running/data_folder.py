@@ -39,7 +39,6 @@ MEMBERS_WAIT_S: Final = 15.0
 POLL_S: Final = 0.05
 _TEMPORARY_BROKER: Final = {
     "durability": "replicated",  # The folder is deleted at the end, so it needs no syncs.
-    "log.retention.ms": "-1",  # Results have the times of their records, which may be years old.
     "offsets.topic.num.partitions": "1",  # Each partition takes time to create and to close.
     "transaction.state.log.num.partitions": "1",
 }

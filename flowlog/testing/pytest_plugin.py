@@ -21,7 +21,6 @@ from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 
 BROKER_PROPERTIES: Final = {
-    "log.retention.ms": "-1",  # tests may write records with old timestamps
     "group.initial.rebalance.delay.ms": "0",
     "offsets.topic.num.partitions": "8",
     "group.consumer.min.heartbeat.interval.ms": "100",

@@ -39,7 +39,7 @@ def run_seed(seed: int, *, is_verbose: bool = False) -> int:
     """Return the number of steps. Raises the first broken promise."""
     world = World(seed)
     syncs = world.random.random() < 0.3
-    properties = {**PROPERTIES, **({"durability": "fsync"} if syncs else {})}
+    properties = {**PROPERTIES, "durability": "fsync" if syncs else "replicated"}
     if world.random.random() < 0.5:
         properties["metadata.log.max.record.bytes.between.snapshots"] = "4096"
     with (
