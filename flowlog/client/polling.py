@@ -13,11 +13,13 @@ TopicPart = tuple[str, int]
 class Polled:
     """The result of one poll: messages by partition, and the end offsets that were reached.
 
-    A message has the methods of confluent-kafka's `Message`.
+    A message has the methods of confluent-kafka's `Message`. Only a group's consumer reports `skipped`:
+    the offsets that it was to read next and that their logs no longer have.
     """
 
     batches: dict[TopicPart, list[Any]] = field(default_factory=dict)
     ends: dict[TopicPart, int] = field(default_factory=dict)
+    skipped: dict[TopicPart, int] = field(default_factory=dict)
 
 
 class PartitionReader(Protocol):

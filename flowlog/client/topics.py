@@ -158,6 +158,20 @@ def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = Fal
     Raises:
         ClientError: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_CONFIG and so on.
     """
+    _create(cluster, topic, validate_only=validate_only)
+
+
+def default_replica_count(cluster: Cluster, name: str) -> int | None:
+    """How many replicas a new topic of this name would get; None if the cluster does not say.
+
+    It takes the right to create the topic, and none on the cluster.
+    """
+    response = _create(cluster, NewTopic(name, 1), validate_only=True)
+    counts = [row.replication_factor for row in getattr(response, "topics", ())]
+    return counts[0] if counts and counts[0] > 0 else None
+
+
+def _create(cluster: Cluster, topic: NewTopic, *, validate_only: bool) -> Any:
     m = messages.create_topics.request
     row = m.CreatableTopic(
         name=topic.name,
@@ -167,13 +181,14 @@ def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = Fal
     )
     request = m.CreateTopicsRequest(topics=[row], validate_only=validate_only)
     lowest = 4 if -1 in (topic.partition_count, topic.replication_factor) else 2  # KIP-464
-    _change(cluster, request, (lowest, 7), "create", Permission("Create", "topic", topic.name))
+    needed = Permission("Create", "topic", topic.name)
+    return _change(cluster, request, (lowest, 7), "create", needed)
 
 
-def _change(cluster: Cluster, request: Any, versions: Range, verb: str, needed: Permission) -> None:
+def _change(cluster: Cluster, request: Any, versions: Range, verb: str, needed: Permission) -> Any:
     request.timeout_ms = cluster.timeout_ms
     action = f"{verb} topic {needed.name!r}"
-    cluster.wire.ask(ANY, request, versions, action, needed, is_repeatable=False)
+    return cluster.wire.ask(ANY, request, versions, action, needed, is_repeatable=False)
 
 
 def with_new_topic[T](cluster: Cluster, call: Callable[[], T]) -> T:

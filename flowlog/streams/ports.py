@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from flowlog.client.bounded import Clock as Clock
 from flowlog.client.bounded import LogAccess
+from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.groups import GroupDetail, GroupMember
 from flowlog.client.offsets import Partition
 from flowlog.client.polling import PartitionReader as PartitionReader
@@ -354,6 +355,11 @@ class Admin(LogAccess, Protocol):
 
     # Brokers
 
+    def broker_count(self) -> int: ...
+
+    def has_one_replica_by_default(self, topic: str) -> bool:
+        """Whether this new topic would get one replica, as far as is known without anybody's choice."""
+
     def needed_brokers(
         self, topics: Collection[str], group: str, transactional_id: str
     ) -> set[Broker]:
@@ -396,6 +402,9 @@ class Admin(LogAccess, Protocol):
 
     def has_own_setting(self, name: str, setting: str) -> bool:
         """Whether it is set on the topic, which otherwise has the brokers' value."""
+
+    def has_built_in_retention(self, name: str) -> bool:
+        """Whether nobody has set the topic's retention time, on the topic or on the brokers."""
 
     def alter_topic(self, name: str, settings: Mapping[str, str]) -> None:
         """Change these settings. The topic keeps its other settings."""
@@ -462,6 +471,21 @@ class Admin(LogAccess, Protocol):
         self, group: str, offsets: Mapping[Partition, int], metadata: Mapping[Partition, str]
     ) -> None:
         """Set a group's offsets. Raises GROUP_NOT_EMPTY if the group has members."""
+
+    def held_topics(self, group: str) -> frozenset[str] | None:
+        """The topics whose unread records the brokers keep for a group; None if they cannot do that."""
+
+    def set_held_topics(self, group: str, topics: Collection[str]) -> None:
+        """Replace the `held_topics`. The group need not exist yet."""
+
+    def keeps_unread_records(self, group: str) -> bool:
+        """Whether the brokers are known to hold topics. Those also count retention from the write."""
+        try:
+            return self.held_topics(group) is not None
+        except ClientError as error:
+            if is_transient(error):
+                raise
+            return False
 
     def delete_group(self, group: str) -> None:
         """Delete a group. Raises GROUP_NOT_EMPTY or GROUP_NOT_FOUND."""

@@ -417,25 +417,26 @@ def test_only_a_lasting_wait_and_a_recent_error_are_named():
 
 
 @pytest.mark.thorough
-def test_old_results_and_unmatched_records_are_shown(doctor, flowlog_broker, tmp_path, monkeypatch):
+def test_losses_and_unmatched_records_are_shown(doctor, flowlog_broker, tmp_path, monkeypatch):
     monkeypatch.setattr("flowlog.cli.diagnose.doctor.app.MEASURE_S", 0)
     name, bootstrap = f"doctor-{uuid4().hex[:8]}", flowlog_broker.bootstrap
     app = fl.App(name, partitions=1)
     numbers = app.topic(f"{name}-in", value=int)
-    numbers.to(app.topic(f"{name}-out", value=int, config={"retention.ms": "86400000"}))
+    numbers.window(fl.tumbling("1s", grace="0s")).count(name="per-second")
 
     @app.join(numbers, app.table(f"{name}-factors", value=int))
     def scaled(number: int, factor: int) -> int:
         return number * factor
 
     with RunningWorker(app, bootstrap, tmp_path) as worker, app.connect(bootstrap) as client:
-        client.send(numbers, 1, key="k", timestamp=10**12)
-        client.caught_up()
+        for timestamp in 10**12, 10**12 - 60_000:
+            client.send(numbers, 1, key="k", timestamp=timestamp)
+            client.caught_up()
         worker.wait_until(lambda: "unmatched" in str(worker.ask("/v1/activity")), "counted")
         worker.wait_until(lambda: worker.ask("/v1/activity")["losses"], "noticed")
         _, found = doctor(bootstrap, name)
-    assert found["losses"].message.startswith("results are older than their topic's retention")
-    assert found["left-out"].message.endswith("1 without a match in scaled")
+    assert found["losses"].message.startswith("records came too late")
+    assert found["left-out"].message.endswith("2 without a match in scaled")
 
 
 @pytest.mark.thorough

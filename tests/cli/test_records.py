@@ -534,24 +534,12 @@ def test_partitions_that_are_read_to_an_end_are_merged_by_time(
     assert ask("consume", topic, "-e").split() == [str(n) for n in range(count)]
 
 
-@pytest.mark.parametrize(
-    ("setting", "is_refused"),
-    [
-        ("retention.ms=86400000", True),
-        ("retention.ms=-1", False),
-        ("cleanup.policy=compact", False),
-    ],
-)
-def test_a_copy_that_retention_would_delete_is_refused(
-    run: Run, ask: Ask, flowlog_broker: Broker, setting: str, is_refused: bool
-) -> None:
+def test_a_record_that_is_older_than_the_retention_is_written(ask: Ask) -> None:
     topic = f"topic-{uuid4().hex[:8]}"
-    ask("topics", "create", topic, "-c", setting)
+    ask("topics", "create", topic, "-c", "retention.ms=86400000")
     line = json.dumps({"key": "k", "value": "v", "timestamp_ms": 10**12})
-    arguments = "-b", flowlog_broker.bootstrap, "produce", topic, "--format", "jsonl"
-    code, _, err = run(*arguments, stdin=line)
-    assert (code != 0, "would delete this record" in err) == (is_refused, is_refused)
-    assert ask("consume", topic, "-e") == ("" if is_refused else "v\n")
+    ask("produce", topic, "--format", "jsonl", stdin=line)
+    assert ask("consume", topic, "-e") == "v\n"
 
 
 @pytest.mark.parametrize("transport", ["auto", "librdkafka"])

@@ -296,14 +296,14 @@ def test_a_data_folder_that_has_recomputed_replaces_the_rows_of_a_later_whole_ru
     assert sql("select amount from rows order by amount") == [2, 3]
 
 
-def test_results_that_may_expire_fail_a_run_that_goes_on_to_recompute(run):
+def test_old_results_do_not_fail_a_run_or_its_recompute(run):
     code = DAYS + 'sales.to("copies")'
     deliver("a.csv", (1, 1), (5, 1))
-    run(code, exits=7)
+    run(code)
     deliver("b.csv", (1, 2))
-    output = run(code, "flowlog run shop_app.py --data data --yes", exits=7)
+    output = run(code, "flowlog run shop_app.py --data data --yes")
     assert "Recomputed" in output
-    assert "Lost: results are older than their topic's retention" in output
+    assert "Lost" not in output
 
 
 def test_another_spelling_of_a_constant_needs_no_recompute(run):

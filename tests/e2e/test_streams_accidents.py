@@ -19,10 +19,9 @@ from confluent_kafka import Producer
 import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, describe_settings
-from flowlog.client.offsets import Partition
 from flowlog.client.reading.positions import Anchor, Position
 from flowlog.client.settings import ClientSettings
-from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
+from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.control.commands.reset import apply_reset, plan_reset, survey_reset
 from flowlog.streams.errors import StateError
@@ -34,7 +33,6 @@ from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.shared import producer_rules
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
-from tests.e2e.transports import on_both_transports
 
 pytestmark = pytest.mark.thorough
 
@@ -532,23 +530,3 @@ def test_a_missing_topic_gets_as_many_partitions_as_the_one_it_is_joined_with(
     orders, customers = app.topic(f"{name}-orders", value=str), app.table(f"{name}-c", value=str)
     app.join(orders, customers, name="parcels")(pack)
     assert prepare_topics(admin_of(cluster), app.topology())[f"{name}-c"] == 3
-
-
-@on_both_transports()
-def test_records_that_are_deleted_before_a_running_app_reads_them_are_reported(
-    bootstrap: str, name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    app, cluster = fl.App(name, partitions=1), Cluster(ClientSettings(bootstrap=bootstrap))
-    app.topic(f"{name}-numbers", value=int).count(name="seen")
-    part = f"{name}-numbers", 0
-    with RunningWorker(app, bootstrap, tmp_path) as running:
-        send_numbers(bootstrap, name, [1])
-        running.wait_until(lambda: running.table("seen") == {"k": 1}, "counted")
-        running.before_poll(lambda reader: reader.pause([part]))  # As if it had fallen behind.
-        running.before_poll(lambda reader: reader.read_again({part: 1}))  # Drops a fetch under way.
-        send_numbers(bootstrap, name, [2, 3, 4])
-        delete_records(cluster, {Partition(*part): 3})
-        assert "no longer has" not in caplog.text
-        running.before_poll(lambda reader: reader.resume([part]))
-        running.wait_until(lambda: running.table("seen") == {"k": 2}, "counted the last")
-    assert f"{name}-numbers-0 no longer has offset 1" in caplog.text

@@ -177,6 +177,16 @@ class Site(WorkerSimulation):
         self.stop()
         return raised.value.hint
 
+    def gap(self):
+        """The error of a sink that waits because records are gone, while its worker runs."""
+        self.start_workers(1)
+        self.run_for(8)
+        [status] = [one for worker in self._workers() for one in worker.connectors.statuses()]
+        assert status.state == "retrying"
+        assert status.error.startswith("INPUT_MISSING: the target needs")
+        self.stop()
+        return status.error
+
     def resync(self, **options):
         return self.finish(self.command(resync_sink(self.app, "out", **options)))
 
@@ -242,7 +252,7 @@ def test_a_gap_is_reported_until_it_is_accepted(tmp_path):
         site.stop()
         target.restore(dump)
         for _ in range(2):
-            assert site.refusal("but it starts at").endswith("out --accept-gap")
+            assert site.gap().endswith("out --accept-gap")
         with pytest.raises(FlowlogError, match="cannot write all results again"):
             site.resync()
         site.resync(accepts_gap=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
@@ -31,7 +31,6 @@ from .produce_options import ROW_FORMATS, SCHEMA_HINT, check_row_options, row_op
 from .record_formats import encoding_options, record_encoder
 
 if TYPE_CHECKING:
-    from flowlog.client.cluster import Cluster
     from flowlog.client.producing import Delivery, RecordWriter
     from flowlog.client.records import OutgoingRecord
 
@@ -124,8 +123,7 @@ def command(
     """Write lines of FILE or standard input to TOPIC as records.
 
     Text is stored as UTF-8. Lines in an unknown encoding keep their bytes, with a warning. The topic
-    must exist. Exits with 1 if any record could not be written; -v prints where each one went. With
-    jsonl, it stops at a record that is older than the topic's retention.
+    must exist. Exits with 1 if any record could not be written; -v prints where each one went.
 
     A jsonl line has `value` or `value_base64` (null is a tombstone), and may have `key` or
     `key_base64`, `headers` and `timestamp_ms`. `topic`, `partition` and `offset`, which consume
@@ -178,8 +176,7 @@ def command(
     is_bulk = form in ROW_FORMATS or (
         form == "lines" and source.is_file and not (is_split or encode)
     )
-    settings = settings_of(cluster, topic) if is_bulk or form == "jsonl" else {}
-    limit_bytes = batch_limit(cluster, settings) if is_bulk else None
+    limit_bytes = batch_limit(cluster, settings_of(cluster, topic)) if is_bulk else None
     fixed_key = None if key is None else os.fsencode(key)
     total = count
     if form in ROW_FORMATS:
@@ -212,8 +209,7 @@ def command(
     else:
         is_single = tombstone and key is not None
         lists = _one_line() if is_single else source.records(fixed_key, repeat=count is not None)
-        check_age = _age_check(cluster, topic, settings) if form == "jsonl" else None
-        records = _converted(lists, convert, encode, check_age)
+        records = _converted(lists, convert, encode)
     writer: BatchLoader | RecordWriter
     is_one_by_one = rate or chosen.verbosity or partition not in (None, *partitions)
     if limit_bytes and not is_one_by_one and can_write_batches(cluster):
@@ -256,15 +252,12 @@ def _converted(
     lists: Iterator[RecordList],
     convert: Callable[[bytes], OutgoingRecord],
     encode: Callable[[OutgoingRecord], OutgoingRecord] | None,
-    check_age: Callable[[OutgoingRecord, int], None] | None,
 ) -> Iterator[OutgoingRecord]:
     for numbers, _, lines in lists:
         for number, line in zip(numbers, lines, strict=True):
             record = _at_line(convert, line, number)
             if encode is not None:
                 record = _at_line(encode, record, number)
-            if check_age is not None:
-                check_age(record, number)
             yield record
 
 
@@ -339,27 +332,6 @@ def _converter(
     if fixed_key is not None:
         raise click.UsageError("-k and -K are mutually exclusive")
     return _splitter(os.fsencode(unescape(separator)))
-
-
-def _age_check(
-    cluster: Cluster, topic: str, settings: Mapping[str, str]
-) -> Callable[[OutgoingRecord, int], None] | None:
-    """A function that raises for a record that retention would delete; None if there is no limit."""
-    from flowlog.client.configs import timestamp_retention_ms
-
-    if (kept_ms := timestamp_retention_ms(settings)) is None:
-        return None
-    oldest_ms = time.time_ns() // 1_000_000 - kept_ms
-
-    def check(record: OutgoingRecord, number: int) -> None:
-        if record.timestamp_ms and record.timestamp_ms < oldest_ms:
-            raise FlowlogError(
-                f"line {number}: {topic!r} has retention.ms={kept_ms}, and would delete this record at once",
-                code="RECORD_EXPIRED",
-                try_command=f"flowlog topics alter {topic} -s retention.ms=-1{cluster.settings.option}",
-            )
-
-    return check
 
 
 def _splitter(separator: bytes) -> Callable[[bytes], OutgoingRecord]:

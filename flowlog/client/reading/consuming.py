@@ -36,7 +36,7 @@ class ConsumerLog:
 
     def log(self, level: int, form: str, *arguments: object) -> None:
         if reset := _OFFSET_RESET.search(text := form % arguments):
-            self._skipped[reset[1], int(reset[2])] = int(reset[3])
+            self._skipped.setdefault((reset[1], int(reset[2])), int(reset[3]))
         elif "Timed out FetchRequest in flight" in text:
             self.fetch_timed_out_s = time.monotonic()
         librdkafka_log.log(level, form, *arguments)

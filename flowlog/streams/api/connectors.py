@@ -39,7 +39,7 @@ _SINK_TOPIC_CONFIG: Final = {
 """Its records wait however long the target is away. The sink trims them, by `keep=`."""
 _DEFAULT_KEEP: Final = "7d"
 _HISTORY_CONFIG: Final = {"retention.ms": "-1"}
-"""Retention would delete old records at once, and a rebuild needs them again."""
+"""A rebuild needs its records again."""
 _PATH: Final = re.compile(r"(/[A-Za-z0-9_~-][A-Za-z0-9._~-]*)+/?")
 _WORKER_PATHS: Final = (
     *("api", "console", "healthz", "livez", "login", "logout", "metrics", "readyz", "v1"),

@@ -51,6 +51,14 @@ class ConnectorError(FlowlogError):
         super().__init__(message, code="CONNECTOR_FAILED", hint=hint)
 
 
+class SinkGapError(ConnectorError):
+    """A sink's error for records that were deleted before it wrote them. Only that sink stops."""
+
+    def __init__(self, message: str, *, hint: str = "") -> None:
+        super().__init__(message, hint=hint)
+        self.code = "INPUT_MISSING"
+
+
 class MissedChangesError(ConnectorError):
     """A source's error for changes that it may have missed.
 

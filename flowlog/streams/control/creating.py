@@ -49,6 +49,8 @@ def create(
         if setting in ESSENTIAL or setting in declared
     }
     try:
+        if topic.replication_factor < 0 and _needs_safe_replicas(admin, name):
+            topic = replace(topic, replication_factor=SAFE_REPLICAS)
         try:
             admin.create_topic(topic)
         except ClientError as error:
@@ -62,6 +64,22 @@ def create(
             error.hint = f"the app needs this topic with {_listed(needed)}"
         raise
     log.info("topic %s created", topic.name)
+
+
+def _needs_safe_replicas(admin: Admin, name: str) -> bool:
+    """Whether the topic would get one replica that nobody has asked for, on enough brokers for more.
+
+    Apache Kafka's default is one replica, however many brokers there are.
+    """
+    if admin.broker_count() < SAFE_REPLICAS:
+        return False
+    try:
+        if not admin.has_one_replica_by_default(name):
+            return False
+    except ClientError as error:
+        if error.code not in _REFUSALS:  # A policy may refuse just that default.
+            raise
+    return True
 
 
 def is_hidden(admin: Admin, topic: str) -> bool:
@@ -109,10 +127,7 @@ def _listed(settings: Mapping[str, str]) -> str:
 
 
 def warn_of_single_replicas(admin: Admin, names: Collection[str]) -> None:
-    """Warn of topics with one replica on a cluster that could have more.
-
-    Apache Kafka's default is one replica, however many brokers there are.
-    """
+    """Warn of topics with one replica on a cluster that could have more."""
     if not names or admin.settings.replication_factor == 1:
         return
     shape = admin.describe_cluster()
@@ -120,8 +135,7 @@ def warn_of_single_replicas(admin: Admin, names: Collection[str]) -> None:
     if single and shape.broker_count >= SAFE_REPLICAS:
         log.warning(
             "only one of the %d brokers has each partition of %s, so the loss of a broker loses"
-            " state. fl.App(..., replication_factor=%d) applies to new topics; existing ones need"
-            " a partition reassignment",
+            " state. Give them %d replicas with a partition reassignment",
             shape.broker_count,
             ", ".join(single),
             SAFE_REPLICAS,

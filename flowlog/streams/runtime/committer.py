@@ -281,13 +281,15 @@ class Committer:
         migrations = topics.migrations_id
         for task, position in positions.items():
             for topic, offset in task.next_offsets.items():
+                part = topic, task.partition
                 topic_position = replace(
                     position,
                     definition=definition,
                     migrations=migrations,
                     topic_id=topics.ids.get(topic, ""),
-                    leader_epoch=self._intake.leaders.epoch_to_commit((topic, task.partition)),
+                    leader_epoch=self._intake.leaders.epoch_to_commit(part),
                     offset=offset,
+                    log_start=self._intake.gaps.log_start_to_commit(part, offset),
                     at_ms=now_ms,
                 )
                 offsets.append(

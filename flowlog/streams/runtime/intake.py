@@ -11,6 +11,7 @@ from math import inf
 from typing import Final
 
 from flowlog.streams.control.watches.compaction import CompactionWatch
+from flowlog.streams.control.watches.gaps import GapWatch
 from flowlog.streams.ports import BATCH_RECORDS, Polled, TopicPart
 from flowlog.streams.progress.inputs import MANY_MESSAGES, InputTopic, scale_for
 from flowlog.streams.progress.sizes import Sizes
@@ -55,6 +56,7 @@ class Intake:
         self._guard = context.guard
         self._topics = context.topics
         self._compaction = CompactionWatch(context.quick_admin, context.topics.topology)
+        self.gaps = GapWatch(context.quick_admin, context.topics.topology)
         self._matches = context.matches
         self._tasks = tasks
         self._upstream = upstream
@@ -71,6 +73,14 @@ class Intake:
         self._next_sample_s = self._next_ask_s = self._next_check_s = 0.0
         self._role = context.guard.role
         """As of the last samples: another role has other limits."""
+
+    def check_skipped(self, polled: Polled) -> None:
+        """Raises StateError, INPUT_MISSING, if the consumer has passed over deleted records."""
+        if polled.skipped:
+            self._topics.check()  # A topic that was created anew lacks the offsets too.
+            self._matches.refresh()
+            self._matches.check_commit()
+            self.gaps.check(polled.skipped, self._guard.versions)
 
     def deliver(self, polled: Polled, now_s: float) -> bool:
         """Buffer what the version guard admits. Messages without a task will be read again.

@@ -67,6 +67,7 @@ class Membership:
         self._tasks.counters.rebalances += 1
         self._tasks.assign(partitions)
         self._intake.leaders.note_assigned(partitions)
+        self._intake.gaps.note_assigned(partitions)
         self._committer.has_new_tasks = True
         parts = [(entry.topic, entry.partition) for entry in partitions]
         for task_id in self._task_ids(parts):

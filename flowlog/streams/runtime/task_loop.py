@@ -124,6 +124,7 @@ class TaskLoop:
 
     def _take(self, polled: Polled) -> None:
         """Hand the tasks their messages, and let the jobs learn what is new."""
+        self._intake.check_skipped(polled)
         self._membership.raise_restart()
         self._committer.maybe_announce()
         self._has_news = self._intake.deliver(polled, self._clock.monotonic_s())

@@ -38,7 +38,6 @@ from flowlog.streams.control.planning.rebuild_plan import reads_what_it_writes, 
 from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.ports import (
     BY_KEY,
-    OUT_TIMESTAMP,
     Admin,
     CommitRefusedError,
     OutRow,
@@ -536,7 +535,6 @@ class _GuardedSender:
         self._letter_topics = topology.dead_letter_topics
         self._before_state = {node.name.encode() for node in all_steps(topology) if has_state(node)}
         self._may_write = may_write
-        self._retention = topics.retention
 
     def send(
         self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
@@ -545,8 +543,6 @@ class _GuardedSender:
             for error, _ in self._sender.send(topic, rows, 0) if self._notes_failures else ():
                 raise CommitRefusedError(str(error))
         elif topic in self._own_topics or self._may_write(topic):
-            if rows and topic not in self._own_topics:
-                self._retention.check(topic, rows[-1][OUT_TIMESTAMP])
             return self._sender.send(topic, rows, partition)
         elif topic in self._letter_topics:
             return self._sender.send(self._failure_topic, list(self._held(topic, rows)), 0)

@@ -35,6 +35,7 @@ from .erasures import NO_ERASURE, ErasureProgress
 log: Final = logging.getLogger("flowlog.streams.start")
 
 END_UNKNOWN: Final = -1
+START_UNKNOWN: Final = -1
 PLAIN_BYTES_MAX: Final = 4_096
 """Kafka's default for `offset.metadata.max.bytes`."""
 NOTHING_READ: Final = "flowlog: nothing read yet"
@@ -230,6 +231,8 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     commit_number: increases with each of the task's commits, and jumps when the task starts.
     jumps: the last of these jumps. The numbers in between were never committed, or the broker lost them.
     offset: the one that was committed with it; tools may change that and keep the metadata.
+    log_start: where that partition's log started when the task began to read it, so that earlier offsets
+        are no gap; 0 once the offset has passed that. See `control/checks/input_gaps`.
     at_ms: when it was committed, by the wall clock.
     owner: HOST:PORT of the worker's HTTP server; "" without one.
     producer: the worker's transactional id; "" once it has released the task.
@@ -285,6 +288,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     commit_number: int = msgspec.field(default=0, name="n")
     jumps: tuple[tuple[int, int], ...] = msgspec.field(default=(), name="j")
     offset: int = msgspec.field(default=-1, name="x")
+    log_start: int = msgspec.field(default=START_UNKNOWN, name="lo")
     at_ms: int = msgspec.field(default=0, name="a")
     owner: str = msgspec.field(default="", name="h")
     producer: str = msgspec.field(default="", name="p")

@@ -143,9 +143,8 @@ def _is_same_commit(position: TaskPosition, other: TaskPosition) -> bool:
 
     Numbers cannot tell, since tasks that start together may have the same ones.
     """
-    return (
-        replace(position, topic_id=other.topic_id, offset=other.offset, at_ms=other.at_ms) == other
-    )
+    of_topic = replace(position, topic_id=other.topic_id, offset=other.offset)
+    return replace(of_topic, log_start=other.log_start, at_ms=other.at_ms) == other
 
 
 def _stream_time_ms(sub_topology: SubTopology, positions: Mapping[str, TaskPosition]) -> int:

@@ -190,17 +190,6 @@ def test_the_input_that_recomputed_tables_would_lack_is_named():
     assert found == ["in is compacted: the ne", "the first records of in"]
 
 
-@pytest.mark.parametrize(("offset", "text"), [(2, "offsets 2 to 8 of in-0"), (9, ""), (0, "")])
-def test_input_that_was_deleted_before_it_was_read_is_reported(offset, text, caplog):
-    admin, before = Bench(), noted_losses()
-    topology = admin.run(copying(), offset=offset)
-    admin.write("in", *[b"k"] * 9)
-    admin.trim("in", 9)
-    check_start(admin, topology)
-    assert (len(caplog.records), (noted_losses() - before)["input"]) == (bool(text), bool(text))
-    assert text in caplog.text
-
-
 @pytest.mark.parametrize(
     ("down_ms", "count", "is_running", "warns"),
     [
@@ -374,6 +363,8 @@ def test_the_places_that_would_drop_the_results_of_a_history_are_named():
     admin, topology = Bench(out=1), historic().topology()
     assert [one.split()[0] for one in retention_risks(admin, topology, ["past"])] == ["windows"]
     admin.alter_topic("out", {"cleanup.policy": "delete", "retention.ms": "1000"})
+    assert [one.split()[0] for one in retention_risks(admin, topology, ["past"])] == ["windows"]
+    admin.cluster.keeps_unread_records = False
     assert [one.split()[0] for one in retention_risks(admin, topology, ["past"])] == [
         "out",
         "windows",

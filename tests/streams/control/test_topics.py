@@ -12,7 +12,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.streams.control import creating, segment_sizes
 from flowlog.streams.control.checks.topics import internal_config, prepare_topics
 from flowlog.streams.control.logs.app_logs import record_definition
-from flowlog.streams.control.watches import app_topics, compaction, result_retention
+from flowlog.streams.control.watches import app_topics, compaction
 from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.losses import noted_losses
@@ -147,7 +147,10 @@ def test_more_partitions_than_an_input_has_get_a_warning(has_state, wanted, comm
 @pytest.mark.parametrize(
     ("settings", "warning"),
     [
-        ({"cleanup.policy": "delete", "retention.ms": "5"}, "would lack rows older"),
+        (
+            {"cleanup.policy": "delete", "retention.ms": "5"},
+            "would lack rows beyond retention.ms=5",
+        ),
         ({"cleanup.policy": "delete", "retention.ms": "-1"}, ""),
         ({"cleanup.policy": "compact", "retention.ms": "5"}, ""),
         ({"segment.ms": "2"}, "in has segment.ms=2; config= applies only"),
@@ -272,24 +275,6 @@ def test_the_definition_of_another_worker_is_looked_up_once():
     asked = spy(admin, "describe_topics")
     found = [topics.find_definition(x) for x in (topics.definition_id, "other", "lost", "lost")]
     assert (found, asked.call_count) == ([topics.definition, other, None, None], 2)
-
-
-def test_results_that_are_older_than_the_retention_are_reported_now_and_then(caplog):
-    admin, fresh_ms = Bench(out=1), result_retention.FRESH_MS
-    admin.cluster.settings["out"] = {"cleanup.policy": "delete", "retention.ms": "100000"}
-    watch, asked = result_retention.RetentionWatch(admin), spy(admin, "topic_settings")
-    watch.check("out", 0)
-    for after_s, age_ms, asked_count, warned_count in [
-        (0, fresh_ms, 0, 0),
-        (0, 100_000, 1, 0),
-        (0, 100_000, 1, 0),
-        (0, 100_001, 2, 1),
-        (result_retention.RECHECK_S - 1, 200_000, 2, 1),
-        (1, 200_000, 3, 2),
-    ]:
-        admin.clock.advance(after_s)
-        watch.check("out", admin.clock.now_ms() - age_ms)
-        assert (asked.call_count, len(caplog.records)) == (asked_count, warned_count)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ import pytest
 import flowlog as fl
 from flowlog.cli.diagnose.doctor.missing_data import check_letters
 from flowlog.streams.control.resources.letters import AppLetters
-from flowlog.streams.losses import noted_losses
 from flowlog.testing.workers import Faults
 from tests.streams.simulation import commands
 from tests.streams.simulation.test_repartition import Story, append, started
@@ -67,39 +66,6 @@ def test_no_standby_is_made_from_such_a_changelog():
         with closing(session.standbys.take(node, 0)) as store:
             store.clear()
         assert list(kept()) == [1]
-
-
-@pytest.mark.parametrize(
-    ("settings", "is_lost"),
-    [
-        (WEEK, True),
-        ({"retention.ms": "-1"}, False),
-        (WEEK | {"cleanup.policy": "compact"}, False),
-        (WEEK | {"message.timestamp.type": "LogAppendTime"}, False),
-    ],
-)
-def test_results_that_retention_would_delete_at_once_are_reported(settings, is_lost, caplog):
-    app, before = fl.App("a", partitions=1), noted_losses()
-    app.topic("in", value=int).to(app.topic("out", value=int, config=settings))
-    with closing(Story(app)) as story:
-        for days in 0, 6, 8, 9:
-            story.send(1, time_ms=story.cluster.clock.now_ms() - days * DAY_MS)
-            story.settle()
-            assert (noted_losses() - before)["results"] == (is_lost and days > 7)
-    assert ("flowlog topics alter out -s retention.ms=-1" in caplog.text) == is_lost
-
-
-def test_input_that_was_deleted_while_the_app_was_down_counts_as_a_loss():
-    with started(lists()) as story:
-        story.stop()
-        for _ in range(5):
-            story.send(2)
-        admin, before = story.simulation.admin, noted_losses()
-        story.cluster.trims = True
-        admin.delete_records(admin.end_offsets(admin.partitions(["in"])))
-        story.send(2)
-        story.settle()
-    assert set(noted_losses() - before) == {"input"}
 
 
 def test_the_doctor_warns_of_open_letters_before_they_expire():

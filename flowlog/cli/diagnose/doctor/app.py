@@ -261,10 +261,7 @@ def check_lag(
 
 def check_deleted(readers: Sequence[Row]) -> Iterator[Finding]:
     """One finding for each topic that has lost records which the app had not read."""
-    hint = (
-        "the likely cause is retention, which counts from the records' own timestamps: old ones"
-        " expire at once. Raise retention.ms or retention.bytes, then send the records again"
-    )
+    hint = "raise retention.ms or retention.bytes. The error INPUT_MISSING shows how to go on without them"
     for row in readers:
         for message in deleted_notes([(row["topic"], row["deleted_unread"] or 0)]):
             command = f"flowlog topics describe {row['topic']}"

@@ -87,10 +87,12 @@ def _findings(chosen: options.Options, app: str | None) -> Iterator[tuple[str, F
         yield from skipped_after("connection")
         return
     from .cluster import check_broker_versions, check_health, check_retention, check_transactions
+    from .held_input import check_holds
 
     yield from _area("cluster", guarded("broker-version", partial(check_broker_versions, cluster)))
     yield from _area("cluster", guarded("health", partial(check_health, cluster)))
     yield from _area("cluster", guarded("retention", partial(check_retention, cluster)))
+    yield from _area("cluster", guarded("holds", partial(check_holds, cluster)))
     yield from _area("cluster", guarded("transactions", partial(check_transactions, cluster)))
     if app:
         from .app import check_app

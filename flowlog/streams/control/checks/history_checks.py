@@ -133,7 +133,8 @@ def retention_risks(admin: Admin, topology: Topology, histories: Collection[str]
     sources = (source for part in topology.sub_topologies for source in part.sources)
     steps = in_order([source.node for source in sources if source.node.topic.name in histories])
     for topic in sorted({output.name for step in steps for output in step.sink_topics}):
-        if (kept_ms := timestamp_retention_ms(admin.topic_settings(topic))) is not None:
+        kept_ms = timestamp_retention_ms(admin.topic_settings(topic))
+        if kept_ms is not None and not admin.keeps_unread_records(topology.app):
             yield (
                 f"{topic} deletes results whose event time is more than {to_text(kept_ms)} ago. To keep"
                 f" those of the history: flowlog topics alter {topic} -s retention.ms=-1{admin.settings.option}"

@@ -23,6 +23,7 @@ from flowlog.streams.topology.passes.input_routers import routable_inputs
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.backfill import is_backfilled, targets_of
 
+from .input_gaps import unaccepted_gaps
 from .input_growth import find_growth
 
 LOST_DELETES: Final = (
@@ -31,7 +32,8 @@ LOST_DELETES: Final = (
 
 
 def input_problems(admin: Admin, topology: Topology, inventory: Inventory) -> Iterator[StateError]:
-    """Errors for a live version's backfills, and for the inputs that it reads from the start."""
+    """Errors for a live version's gaps and backfills, and for the inputs that it reads from the start."""
+    yield from unaccepted_gaps(admin, topology, inventory.positions)
     set_by_command = {part.topic for part in (*inventory.fresh, *inventory.foreign_offsets)}
     keyed = keyed_inputs(topology)
     tables = topology.table_topics()

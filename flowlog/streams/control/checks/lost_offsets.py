@@ -1,6 +1,6 @@
 """Recovers the offsets that an app's group has lost.
 
-They expire a week after its last worker has stopped.
+On Apache Kafka, they expire a week after its last worker has stopped.
 
 Each changelog says how far its table has read, so a task with tables goes on from there. Nothing says
 that of a task without tables.
@@ -27,7 +27,7 @@ from flowlog.streams.control.resources.inventory import Inventory, filled_topics
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import move_command
 from flowlog.streams.stored.changelog import INPUTS_KEY, Inputs, decode_inputs
-from flowlog.streams.stored.positions import TaskPosition, encode_position
+from flowlog.streams.stored.positions import START_UNKNOWN, TaskPosition, encode_position
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.row_paths import has_scans
@@ -150,6 +150,7 @@ def _positions(
                     ),
                     sent=dict.fromkeys(outboxes, -1),
                     offset=max(offsets),
+                    log_start=0 if max(offsets) else START_UNKNOWN,
                     topic_id=ids[topic],
                 )
     return positions

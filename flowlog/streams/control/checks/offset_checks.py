@@ -1,6 +1,6 @@
 """Compares an app's offsets with its topics: would records be skipped, or count twice?
 
-It also warns of records that retention or compaction has removed from inputs and outputs.
+It also warns of records that retention or compaction has removed from inputs.
 These checks ask the cluster. `start_checks` has those that need only the inventory.
 
 The *inventory* is what the app has on its cluster: its commits and its topics.
@@ -19,6 +19,7 @@ from flowlog.client.offsets import (
     OffsetRange,
     Partition,
 )
+from flowlog.streams.control.resources.input_holds import topics_held_by
 from flowlog.streams.control.resources.inventory import Inventory, filled_topics, kind_of
 from flowlog.streams.errors import StateError
 from flowlog.streams.losses import note_loss
@@ -28,9 +29,7 @@ from flowlog.streams.stored.open_calls import stranded
 from flowlog.streams.topology.analysis.event_readers import moved_readers
 from flowlog.streams.topology.graph.names import is_outbox_topic
 from flowlog.streams.topology.graph.nodes import StoreNode, source_topics
-from flowlog.streams.topology.identity.definition import output_topics
 from flowlog.streams.topology.topology import DELETES_KEPT_MS, SubTopology, Topology
-from flowlog.wire.unread import deleted_unread
 
 from .lost_offsets import may_resume
 
@@ -222,51 +221,6 @@ def report_expired_input(admin: Admin, topology: Topology, inventory: Inventory)
             log.warning("%s: %s", topology.app, _FIRST_RECORDS_DELETED.format(topic))
 
 
-def report_expired_rows(admin: Admin, topology: Topology, inventory: Inventory) -> None:
-    """Warn of the output topics of tables in which retention may have deleted a key's only record."""
-    outputs: set[str] = set()
-    for _, node in topology.tables():
-        if not (node.window or node.window_of_rows):
-            outputs.update(output_topics(node))
-    outputs -= {connector.topic.name for connector in topology.connectors}
-    outputs -= {
-        topic.name for topic in topology.external_topics if "cleanup.policy" in topic.config
-    }
-    for topic in _trimmed_topics(admin, outputs & inventory.partition_counts.keys()):
-        if "delete" in admin.topic_settings(topic).get("cleanup.policy", ""):
-            log.warning(
-                "%s has lost its first records, so new readers lack the table's rows that have not"
-                " changed since. If they need only updates, declare the topic with"
-                ' config={"cleanup.policy": "delete"}. To keep each row from now on:'
-                " flowlog topics alter %s -s cleanup.policy=compact%s",
-                topic,
-                topic,
-                admin.settings.option,
-            )
-
-
-def report_deleted_input(admin: Admin, topology: Topology, inventory: Inventory) -> None:
-    """Log the input that retention deleted while the app was down."""
-    topics = set(topology.source_topics()) & inventory.partition_counts.keys()
-    offsets = {
-        part: offset
-        for part, offset in _offsets_of(admin, topology.app).items()
-        if offset and part.topic in topics
-    }
-    for part, held in sorted(admin.offset_ranges(offsets).items()):
-        if deleted_unread((part.topic, part.number, offsets[part]), held.start):
-            note_loss("input")
-        if held.start > offsets[part]:
-            log.error(
-                "%s: offsets %d to %d of %s were deleted before the app read them, so its results"
-                " lack these records. Check the topic's retention",
-                topology.app,
-                offsets[part],
-                held.start - 1,
-                part,
-            )
-
-
 def report_expired_deletes(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     """Log the tables whose topics may have dropped deletes while the app was down."""
     last_ms = max((position.at_ms for position in inventory.positions.values()), default=0)
@@ -277,8 +231,12 @@ def report_expired_deletes(admin: Admin, topology: Topology, inventory: Inventor
             continue
         ends = admin.end_offsets(admin.partitions([topic]))
         read = _offsets_of(admin, topology.app)
-        has_changed = any(end > read.get(part, 0) + 1 for part, end in ends.items())  # 1: a marker
-        if has_changed and not admin.members(topology.app):
+        changed = [part for part, end in ends.items() if end > read.get(part, 0) + 1]  # 1: a marker
+        if topic in topics_held_by(admin, topology.app):  # Only a full disk ends the hold.
+            changed = [
+                part for part in changed if admin.is_compacted(part, read.get(part, 0), ends[part])
+            ]
+        if changed and not admin.members(topology.app):
             note_loss("deletes")
             log.error(
                 "%s: the app was down for longer than %s keeps deletes (delete.retention.ms), so its"

@@ -16,18 +16,16 @@ from flowlog.streams.control.creating import (
 )
 from flowlog.streams.control.own_settings import correct_settings, own_settings
 from flowlog.streams.control.segment_sizes import fit_segment_sizes
+from flowlog.streams.control.table_topics import DOWN_MS, keep_table_rows, new_table_settings
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.names import ROUTED_SUFFIX
+from flowlog.streams.topology.graph.walks import in_order
 from flowlog.streams.topology.topology import InternalTopic, Topology
 
 from .start_checks import check_partition_counts
 
 log: Final = logging.getLogger("flowlog.streams.topics")
-
-_DOWN_MS: Final = str(7 * 86_400_000)
-"""An app may be down for a week before it misses a table's rows, as it would miss a stream's records."""
-_TABLE_CONFIG: Final = {"cleanup.policy": "compact", "delete.retention.ms": _DOWN_MS}
 
 
 def prepare_topics(
@@ -56,6 +54,7 @@ def prepare_topics(
     _warn_of_split_answers(topology, counts)
     fit_segment_sizes(admin, [topic.name for topic in topology.internal_topics])
     correct_settings(admin, topology)
+    keep_table_rows(admin, topology)
     warn_of_single_replicas(admin, [topic.name for topic in topology.internal_topics])
     return counts | topology.matched_counts()
 
@@ -65,22 +64,16 @@ def prepare_declared_topics(
 ) -> dict[str, int]:
     """The part of `prepare_topics` that a client does too. Returns the counts of all existing topics."""
     existing = admin.partition_counts()
-    tables = topology.table_topics() | {table.topic.name for table in topology.global_tables}
-    compactable = topology.compactable_topics()
+    tables = new_table_settings(topology)
     needed = own_settings(topology)
-    lags_ms = dict.fromkeys(topology.joined_table_topics(), 0)
-    histories_ms = {
-        table.topic.name: table.history_ms for table in topology.global_tables if table.history_ms
-    }
-    lags_ms |= histories_ms
     own_counts = {sink.topic.name: 1 for sink in topology.answer_sinks()}
+    missing = {topic.name for topic in topology.external_topics} - existing.keys()
+    timed = (_outputs_with_event_times(topology) & missing) - tables.keys()
+    if timed and admin.keeps_unread_records(topology.app):
+        timed = set()  # These brokers count retention from the write.
     for topic in topology.external_topics:
-        if topic.name not in existing:
-            is_table = topic.name in compactable
-            config = _TABLE_CONFIG if is_table else {}
-            if is_table and topic.name in lags_ms:
-                lag_ms = lags_ms[topic.name] + int(_DOWN_MS)
-                config = {**config, "min.compaction.lag.ms": str(lag_ms)}
+        if topic.name in missing:
+            config = {"retention.ms": "-1"} if topic.name in timed else tables.get(topic.name, {})
             config = {**config, **needed.get(topic.name, {})}
             count = (
                 topic.partitions
@@ -96,15 +89,22 @@ def prepare_declared_topics(
             create(admin, name, partitions or -1, {**needed[name], "retention.ms": "-1"})
     names = [topic.name for topic in topology.external_topics]
     existing = wait_for_partitions(admin, dict.fromkeys(names, 1))
-    for name in tables:
-        _warn_of_retention(admin, name)
-    for name, history_ms in histories_ms.items():
-        _warn_of_short_lag(admin, name, history_ms)
+    for table in topology.global_tables:
+        if table.history_ms:
+            _warn_of_short_lag(admin, table.topic.name, table.history_ms)
     for topic in topology.external_topics:
         if topic.name in topology.irreplaceable_topics():
             _check_settings(admin, topic.name, topic.config)
         _warn_of_other_settings(admin, topic.name, topic.config)
     return existing
+
+
+def _outputs_with_event_times(topology: Topology) -> set[str]:
+    """The topics whose records get their timestamps from a `ts=`, so that those may be years old."""
+    sources = (source.node for part in topology.sub_topologies for source in part.sources)
+    steps = in_order([node for node in sources if node.topic.timestamp_of is not None])
+    written = (topic for step in steps for topic in (step.written_topic, step.late_topic))
+    return {topic.name for topic in written if topic is not None}
 
 
 def internal_config(admin: Admin, topic: InternalTopic) -> Mapping[str, str]:
@@ -184,20 +184,6 @@ def _check_settings(admin: Admin, topic: str, config: Mapping[str, str]) -> None
         )
 
 
-def _warn_of_retention(admin: Admin, topic: str) -> None:
-    settings = admin.topic_settings(topic)
-    kept_ms = settings.get("retention.ms", "-1")
-    if "delete" in settings.get("cleanup.policy", "") and kept_ms != "-1":
-        log.warning(
-            "table %s would lack rows older than retention.ms=%s after a reset; to keep the newest of each key: "
-            "flowlog topics alter %s -s cleanup.policy=compact%s",
-            topic,
-            kept_ms,
-            topic,
-            admin.settings.option,
-        )
-
-
 def _warn_of_short_lag(admin: Admin, topic: str, history_ms: int) -> None:
     settings = admin.topic_settings(topic)
     is_compacted = "compact" in settings.get("cleanup.policy", "")
@@ -207,7 +193,7 @@ def _warn_of_short_lag(admin: Admin, topic: str, history_ms: int) -> None:
             "flowlog topics alter %s -s min.compaction.lag.ms=%d%s",
             topic,
             topic,
-            history_ms + int(_DOWN_MS),
+            history_ms + DOWN_MS,
             admin.settings.option,
         )
 

@@ -16,6 +16,7 @@ from flowlog.streams.connectors.protocols import ConnectorError, OutsideResource
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.logs.connector_log import ConnectorLog, ConnectorRemoved
 from flowlog.streams.control.resources.connector_runs import outside_errors, outside_run
+from flowlog.streams.control.resources.input_holds import release_topics
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.connectors import DeclaredConnector, DeclaredSink
@@ -80,6 +81,7 @@ def _apply(admin: Admin, plan: RemovalPlan) -> None:
             admin.delete_records(admin.end_offsets(parts))
         if admin.commits(connector.group):
             admin.delete_group(connector.group)
+        release_topics(admin, connector.group)
     log.append(replace(event, is_done=True))
 
 

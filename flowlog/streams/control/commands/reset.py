@@ -28,6 +28,7 @@ from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.control.logs.placement_log import PlacementEntry, PlacementLog, as_placed
 from flowlog.streams.control.logs.reset_lock import Attempt, ResetLock, read_attempts
 from flowlog.streams.control.planning.carried_letters import inputs_after_reset
+from flowlog.streams.control.resources.input_holds import release_topics
 from flowlog.streams.control.resources.inventory import (
     Inventory,
     kind_of,
@@ -564,6 +565,7 @@ def delete_resources(
     except ClientError as error:
         if error.code != "GROUP_NOT_FOUND":
             raise
+    release_topics(admin, app)
     in_order = sorted(topics, key=lambda topic: (kind_of(app, topic) == "changelog", topic))
     _delete_topics(admin, in_order, before_step)
 

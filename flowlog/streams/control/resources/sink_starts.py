@@ -61,12 +61,14 @@ class SinkStart:
 
     problem: why it must not go on; "" if it may. The offset is then the nearest possible one.
     is_fork: the problem is that the target has records which the cluster has lost.
+    is_gap: the problem is that the topic no longer has records which the target lacks.
     is_unchecked: the group has lost its offsets, and no checksum shows that the target lacks nothing.
     """
 
     commit: SinkCommit
     problem: str = ""
     is_fork: bool = False
+    is_gap: bool = False
     is_unchecked: bool = False
 
 
@@ -185,7 +187,7 @@ def start_of(sink: DeclaredSink, facts: SinkPartition) -> SinkStart:
         return SinkStart(replace(commit, offset=max(held.start, fork)), problem, is_fork=True)
     if offset < held.start:
         problem = f"the target needs {where} from offset {offset}, but it starts at {held.start}"
-        return SinkStart(replace(commit, offset=held.start), problem)
+        return SinkStart(replace(commit, offset=held.start), problem, is_gap=True)
     is_blank = facts.keeps_positions and facts.position is None
     later = (move for move in facts.moves if is_blank or move.generation > commit.generation)
     if any(move.after_absence and facts.number in move.starts for move in later):

@@ -15,10 +15,8 @@ from flowlog.streams.control.checks.lost_offsets import (
 )
 from flowlog.streams.control.checks.offset_checks import (
     foreign_offsets,
-    report_deleted_input,
     report_expired_deletes,
     report_expired_input,
-    report_expired_rows,
     stranded_records,
 )
 from flowlog.streams.control.checks.returned_sinks import (
@@ -84,8 +82,6 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     # A topic may have no leader just now, and a warning is not worth a failed start.
     with suppress(ClientError):
         report_expired_input(admin, topology, inventory)
-        report_expired_rows(admin, topology, inventory)
-    report_deleted_input(admin, topology, inventory)
     report_expired_deletes(admin, topology, inventory)
     report_empty_returned_sinks(admin, topology, inventory)
     warn_of_inexact_views(topology, option)

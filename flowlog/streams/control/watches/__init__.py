@@ -1,1 +1,1 @@
-"""What a running worker keeps an eye on: the app's topics, their compaction and their retention."""
+"""What a running worker keeps an eye on: the app's topics, their compaction and the gaps in its input."""

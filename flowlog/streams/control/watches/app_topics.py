@@ -40,8 +40,6 @@ from flowlog.streams.topology.identity.definition import Definition
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.row_paths import migrations_id
 
-from .result_retention import RetentionWatch
-
 log: Final = logging.getLogger("flowlog.streams.topics")
 
 WATCH_S: Final = 5.0
@@ -120,7 +118,6 @@ class AppTopics:
         stateful = {name for sub in topology.sub_topologies if sub.stores for name in sub.topics}
         self._placed = (stateful & names) - self._repartitions
         """The topics whose producers decide which task's state a key meets."""
-        self.retention = RetentionWatch(admin)
         self._admin = admin
         self._clock = admin.clock
         self._asked: Future[Found] | None = None

@@ -24,7 +24,7 @@ from flowlog.errors import FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.activity.connector_status import ConnectorStatus, member_client_id
 from flowlog.streams.connectors.function_source import FunctionSource
-from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError, Sink
+from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError, Sink, SinkGapError
 from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.control.resources.connector_runs import hint_for
 from flowlog.streams.ports import Admin, Background, CommitRefusedError, GroupTerms, Transport, Work
@@ -342,9 +342,12 @@ class _ConnectorLoop:
             raise ConnectorError(
                 f"{what}: {_text(error)}", hint=place and f"raised at {place}"
             ) from error
-        if isinstance(error, ConnectorError):
+        is_gap = isinstance(error, SinkGapError)
+        if isinstance(error, SinkGapError) and self.orders.is_once:  # A run would never end.
+            raise SinkGapError(f"{what}: {error}", hint=error.hint) from error
+        if isinstance(error, ConnectorError) and not is_gap:
             raise ConnectorError(f"{what}: {error}", hint=hint_for(connector, error)) from error
-        if not is_retried(error):
+        if not (is_gap or is_retried(error)):
             raise error
         if not self._is_failing(now_s):
             self._first_failure = now_s, self._moved_count
@@ -355,6 +358,8 @@ class _ConnectorLoop:
         if isinstance(error, RetryLaterError):
             self._pause_s = min(ASKED_PAUSE_MAX_S, max(RETRY_PAUSE_S.first, error.after_s))
         status.error = _text(error)
+        if isinstance(error, SinkGapError):  # The sink waits for the resync, and the app goes on.
+            status.error = f"{error.code}: {status.error}. Hint: {error.hint}"
         status.state = "retrying"
         status.retries += 1
         log.debug("%s failed", what, exc_info=error)

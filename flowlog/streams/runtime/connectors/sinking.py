@@ -30,6 +30,7 @@ from flowlog.streams.connectors.protocols import (
     ChecksumWriter,
     ConnectorError,
     SinkBatch,
+    SinkGapError,
     SinkRow,
     SinkRun,
 )
@@ -39,6 +40,7 @@ from flowlog.streams.control.commands.connector_removal import refuse_removed
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.logs.connector_log import ConnectorLog, SinkReplay
 from flowlog.streams.control.logs.erased_results import ErasedResults
+from flowlog.streams.control.resources.input_holds import hold_topics
 from flowlog.streams.control.resources.sink_starts import (
     SinkStart,
     read_sink_commits,
@@ -174,6 +176,7 @@ class _SinkFeeder:
     def run(self) -> Work:
         """Write until the turn is over, or until the target has been moved or restored."""
         refuse_removed(self._events.read(), self._sink)
+        hold_topics(self._admin, self._sink.group, [self._name])
         self._committed = read_sink_commits(self._admin, self._sink, self._topic_id)
         new = [
             Partition(self._name, number)
@@ -532,4 +535,5 @@ def _misfit(sink: DeclaredSink, start: SinkStart) -> ConnectorError:
         remedy = f"write it anew: {command}. With --accept-gap the target keeps its rows"
     else:
         remedy = f"go on without these records: {command} --accept-gap"
-    return ConnectorError(start.problem, hint=f"{restore}, or {remedy}")
+    kind = SinkGapError if start.is_gap else ConnectorError
+    return kind(start.problem, hint=f"{restore}, or {remedy}")

@@ -15,7 +15,7 @@ from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
 from flowlog.client.direct.brokers import LeaderOf
 from flowlog.client.direct.cursor import RECORDS_DAMAGED
-from flowlog.client.direct.fetcher import Fetched, Fetcher, Jump
+from flowlog.client.direct.fetcher import Fetched, Fetcher
 from flowlog.client.direct.groups.classic import ClassicMember
 from flowlog.client.direct.groups.consumer import ConsumerMember
 from flowlog.client.direct.groups.coordinator import Coordinator
@@ -141,7 +141,8 @@ class DirectInput(ClusterInput):
                     raise protocol_lost(error) from None
                 raise
             polled = self._fetch(max(0.0, end_s - time.monotonic()), limit, fetch)
-            if polled.batches or polled.ends or not (is_applied and self._member.has_changes):
+            has_news = polled.batches or polled.ends or polled.skipped
+            if has_news or not (is_applied and self._member.has_changes):
                 return polled
 
     def keep_alive(self) -> None:
@@ -264,18 +265,15 @@ class DirectInput(ClusterInput):
             raise
         for problem in fetched.errors:
             log.warning("%s", problem, extra=RARELY)
-        if fetched.jumps:
-            self._report_jumps(fetched.jumps)
-        self.ration.count += sum(map(len, fetched.records.values()))
-        return Polled(fetched.records, fetched.ends)
-
-    def _report_jumps(self, jumps: Sequence[Jump]) -> None:
-        if skipped := {jump.part: jump.offset for jump in jumps if jump.cause == "out of range"}:
-            self._report_skipped(skipped)
-        for jump in jumps:
-            if jump.cause != "out of range":
+        skipped: dict[TopicPart, int] = {}
+        for jump in fetched.jumps:
+            if jump.cause == "out of range":
+                skipped.setdefault(jump.part, jump.offset)
+            else:
                 text = "%s-%d was %s before offset %d; reading goes on at %d"
                 log.warning(text, *jump.part, jump.cause, jump.offset, jump.new_offset)
+        self.ration.count += sum(map(len, fetched.records.values()))
+        return Polled(fetched.records, fetched.ends, skipped)
 
     # Rebalances
 

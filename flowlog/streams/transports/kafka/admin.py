@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
+from typing import Final
 
 from flowlog.acls import Operation, Resource
 from flowlog.base.background import in_background
@@ -15,7 +16,7 @@ from flowlog.client.cluster_logs import ClusterLogs
 from flowlog.client.committed import committed_entries
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings, settings_of
 from flowlog.client.direct.brokers import GROUP, TRANSACTION, CoordinatorOf
-from flowlog.client.errors import GROUP_NOT_FOUND, ClientError, is_transient
+from flowlog.client.errors import GROUP_NOT_FOUND, NOT_ALLOWED, ClientError, is_transient
 from flowlog.client.groups import GroupDetail
 from flowlog.client.offsets import Partition
 from flowlog.client.producing import RecordWriter
@@ -36,6 +37,8 @@ from flowlog.streams.transports.shared.producer_rules import owner_of
 from .sender import end_transaction_of
 from .upgrade_transaction import transaction
 
+_HELD: Final = "consumer.topics.held"
+
 
 class KafkaAdmin(ClusterLogs, Admin):
     """The admin client for a cluster's topics and groups. It reads and writes records with librdkafka."""
@@ -52,6 +55,17 @@ class KafkaAdmin(ClusterLogs, Admin):
 
     def in_background[T](self, call: Callable[[], T]) -> Future[T]:
         return in_background(call, "flowlog-admin")
+
+    def broker_count(self) -> int:
+        return len(self._cluster.wire.metadata(()).brokers)
+
+    def has_one_replica_by_default(self, topic: str) -> bool:
+        with suppress(ClientError):  # An app's ACLs hide the brokers' settings.
+            node = min(row.node_id for row in self._cluster.wire.metadata(()).brokers)
+            for setting in describe_settings(self._cluster, ResourceKind.BROKER, str(node)):
+                if setting.name == "default.replication.factor":
+                    return setting.is_default and setting.value == "1"
+        return topics.default_replica_count(self._cluster, topic) in (None, 1)
 
     def needed_brokers(
         self, topics: Collection[str], group: str, transactional_id: str
@@ -98,6 +112,10 @@ class KafkaAdmin(ClusterLogs, Admin):
     def has_own_setting(self, name: str, setting: str) -> bool:
         entries = describe_settings(self._cluster, ResourceKind.TOPIC, name)
         return any(entry.name == setting and entry.source == "topic" for entry in entries)
+
+    def has_built_in_retention(self, name: str) -> bool:
+        entries = describe_settings(self._cluster, ResourceKind.TOPIC, name)
+        return any(entry.name == "retention.ms" and entry.is_default for entry in entries)
 
     def alter_topic(self, name: str, settings: Mapping[str, str]) -> None:
         alter_settings(self._cluster, ResourceKind.TOPIC, name, to_set=settings)
@@ -172,6 +190,23 @@ class KafkaAdmin(ClusterLogs, Admin):
         self, group: str, offsets: Mapping[Partition, int], metadata: Mapping[Partition, str]
     ) -> None:
         groups.alter_offsets(self._cluster, group, offsets, metadata)
+
+    def held_topics(self, group: str) -> frozenset[str] | None:
+        try:
+            entries = describe_settings(self._cluster, ResourceKind.GROUP, group)
+        except ClientError as error:
+            if is_transient(error) or error.code == NOT_ALLOWED:
+                raise
+            return None  # Groups have settings since Apache Kafka 4.0.
+        for entry in entries:
+            if entry.name == _HELD:
+                return frozenset(name.strip() for name in (entry.value or "").split(",")) - {""}
+        return None
+
+    def set_held_topics(self, group: str, topics: Collection[str]) -> None:
+        to_set = {_HELD: ",".join(sorted(topics))} if topics else {}
+        to_reset = () if topics else [_HELD]
+        alter_settings(self._cluster, ResourceKind.GROUP, group, to_set=to_set, to_reset=to_reset)
 
     def delete_group(self, group: str) -> None:
         groups.delete_group(self._cluster, group)

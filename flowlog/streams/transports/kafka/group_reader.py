@@ -106,10 +106,10 @@ class GroupReader(ClusterInput):
             self._note_member_id()
         messages = [] if first is None else [first, *self.consumer.consume(limit, 0)]
         self._raise_callback_error()
-        if skipped := self._log.take_skipped():
-            self._report_skipped(skipped)
         self.ration.count += len(messages)
-        return self._split(messages)
+        polled = self._split(messages)
+        polled.skipped = self._log.take_skipped()
+        return polled
 
     def linger(self, wait_s: float, *, limit: int) -> Polled:
         """Wait, and then poll. The client fetches in the background meanwhile."""

@@ -53,6 +53,12 @@ class MemoryAdmin(Admin):
             future.set_exception(error)
         return future
 
+    def broker_count(self) -> int:
+        return self.describe_cluster().broker_count
+
+    def has_one_replica_by_default(self, topic: str) -> bool:
+        return True
+
     def needed_brokers(
         self, topics: Collection[str], group: str, transactional_id: str
     ) -> set[Broker]:
@@ -75,10 +81,14 @@ class MemoryAdmin(Admin):
         return self._cluster.partition_counts()
 
     def topic_settings(self, name: str) -> Mapping[str, str]:
-        return self._cluster.settings.get(name, {})
+        own = self._cluster.settings.get(name)
+        return {} if own is None else self._cluster.defaults | own
 
     def has_own_setting(self, name: str, setting: str) -> bool:
-        return setting in self.topic_settings(name)
+        return setting in self._cluster.settings.get(name, ())
+
+    def has_built_in_retention(self, name: str) -> bool:
+        return not self.has_own_setting(name, "retention.ms")
 
     def alter_topic(self, name: str, settings: Mapping[str, str]) -> None:
         with self._change() as cluster:
@@ -139,7 +149,12 @@ class MemoryAdmin(Admin):
         return {writer for log in self._cluster.topics.get(topic, ()) for writer in log.writers}
 
     def waited_s(self, part: Partition, offset: int) -> float | None:
-        return None
+        log = self._cluster.log(part.topic, part.number)
+        messages, _ = log.read(offset, 1)
+        written_ms = log.written_ms.get(messages[0].offset()) if messages else None
+        if written_ms is None or not self._cluster.keeps_unread_records:
+            return None
+        return (self.clock.now_ms() - written_ms) / 1000
 
     def append(self, topic: str, rows: Sequence[OutRow]) -> None:
         for row in rows:
@@ -193,9 +208,20 @@ class MemoryAdmin(Admin):
         with self._change(group) as cluster:
             cluster.commit_offsets(group, commits)
 
+    def held_topics(self, group: str) -> frozenset[str] | None:
+        if not self._cluster.keeps_unread_records:
+            return None
+        known = self._cluster.groups.get(group)
+        return known.held if known else frozenset()
+
+    def set_held_topics(self, group: str, topics: Collection[str]) -> None:
+        with self._change() as cluster:
+            cluster.group(group).held = frozenset(topics)
+
     def delete_group(self, group: str) -> None:
         with self._change(group) as cluster:
             cluster.group(group).offsets.clear()
+            cluster.group(group).held = frozenset()
 
     def end_transaction_of(self, transactional_id: str) -> None:
         with self._change() as cluster:

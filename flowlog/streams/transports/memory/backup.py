@@ -19,7 +19,7 @@ class MemoryBackup:
         self._topic_ids = dict(cluster.topic_ids)
         self._settings = deepcopy(cluster.settings)
         self._groups = {
-            name: (group.is_incremental, dict(group.offsets))
+            name: (group.is_incremental, dict(group.offsets), group.held)
             for name, group in cluster.groups.items()
         }
 
@@ -49,6 +49,8 @@ class MemoryBackup:
         cluster.topics = {name: [log.copy() for log in logs] for name, logs in self._topics.items()}
         cluster.topic_ids = dict(self._topic_ids)
         cluster.settings = deepcopy(self._settings)
-        for name, (is_incremental, offsets) in self._groups.items():
+        for name, (is_incremental, offsets, held) in self._groups.items():
             new = Group(cluster.clock.monotonic_s, is_incremental=is_incremental)
-            cluster.groups.setdefault(name, new).offsets = dict(offsets)
+            group = cluster.groups.setdefault(name, new)
+            group.offsets = dict(offsets)
+            group.held = held

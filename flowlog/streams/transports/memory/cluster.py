@@ -8,6 +8,7 @@ from itertools import count
 from math import inf
 from typing import Final
 
+from flowlog.client.configs import retention_ms
 from flowlog.client.errors import topic_not_found
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import BY_KEY, OUT_KEY, Committed, OutRow, Replicas, TopicPart
@@ -16,6 +17,7 @@ from .group import Group
 from .log import Log, Message, Transaction
 
 START_MS: Final = 1_767_225_600_000  # 2026-01-01T00:00:00Z
+DAY_MS: Final = 86_400_000
 RECORD_BYTES_MAX: Final = 1_000_000
 TRANSACTION_TIMEOUT_S: Final = 60.0
 
@@ -69,6 +71,10 @@ class MemoryCluster:
         self.topic_ids: dict[str, str] = {}
         self.producers: dict[str, Producer] = {}
         self.settings: dict[str, dict[str, str]] = {}
+        self.defaults: dict[str, str] = {}
+        """The brokers' built-in settings, which topics inherit."""
+        self.keeps_unread_records = True
+        """Whether groups can hold topics, and retention counts from the write. False for Apache Kafka."""
         self.trims = False
         """Whether it deletes records on request. Otherwise tests can read all that was written."""
         self.away_s = -inf
@@ -128,12 +134,41 @@ class MemoryCluster:
         if partition == BY_KEY and topic in self.topics:
             partition = self._choose(row[OUT_KEY], len(self.topics[topic]))
         self.change_count += 1
-        offset = self.log(topic, partition).append(row, transaction, writer)
+        log = self.log(topic, partition)
+        offset = log.append(row, transaction, writer)
+        log.written_ms[offset] = self.clock.now_ms()
         return Message(topic, partition, offset, row)
 
     def read(self, topic: str) -> list[Message]:
         """A topic's committed records, by partition."""
         return [message for log in self.topics[topic] for message in log.read()[0]]
+
+    def clean_topics(self) -> None:
+        """Apply retention and compaction, record by record. Only a test's call does that."""
+        for name, logs in self.topics.items():
+            for log in logs:
+                self._clean(log, self.defaults | self.settings[name])
+
+    def _clean(self, log: Log, settings: Mapping[str, str]) -> None:
+        def first_within(age_ms: int) -> int:
+            since_ms = self.clock.now_ms() - age_ms
+            return log.first_offset_since(since_ms, counts_writes=self.keeps_unread_records)
+
+        held_offset = self._held_offset(log)
+        if "compact" in settings.get("cleanup.policy", ""):
+            end_offset = first_within(int(settings.get("min.compaction.lag.ms", 0)))
+            deletes_before = first_within(int(settings.get("delete.retention.ms", DAY_MS)))
+            log.compact(deletes_before, min(end_offset, held_offset))
+        if (kept_ms := retention_ms(settings)) is not None:
+            is_chosen = "retention.ms" in self.settings[log.topic]
+            offset = first_within(kept_ms) if is_chosen else min(first_within(kept_ms), held_offset)
+            log.start_offset = max(log.start_offset, offset)
+
+    def _held_offset(self, log: Log) -> int:
+        """The first offset that a group which holds the topic has not read."""
+        holders = (group for group in self.groups.values() if log.topic in group.held)
+        commits = (group.offsets.get((log.topic, log.partition)) for group in holders)
+        return min((commit.offset if commit else 0 for commit in commits), default=log.end_offset)
 
     def _choose(self, key: bytes | None, partition_count: int) -> int:
         if key is not None:

@@ -47,6 +47,8 @@ class Group:
         self.is_incremental = is_incremental
         self.assignor = "flowlog" if is_incremental else "range"
         self.offsets: dict[TopicPart, Committed] = {}
+        self.held: frozenset[str] = frozenset()
+        """See `Admin.held_topics`."""
         self.members: dict[str, Member] = {}
         self._now_s = now_s
         self._generation = 0

@@ -83,6 +83,8 @@ class Log:
         """See `Admin.writers`."""
         self.compacted: set[int] = set()
         """The offsets of the records that compaction has removed."""
+        self.written_ms: dict[int, int] = {}
+        """By offset, when each record was appended."""
         self._entries: list[tuple[OutRow, Transaction | None] | None] = []
         self._open: dict[Transaction, int] = {}
         """The first offset of each open transaction, oldest first."""
@@ -122,14 +124,28 @@ class Log:
             for entry in self._entries
         ]
         copy.compacted = set(self.compacted)
+        copy.written_ms = dict(self.written_ms)
         copy._entries += [None] * len(self._open)
         return copy
 
-    def compact(self, deletes_before: int = 0) -> None:
-        """Keep each key's last record. Deletes below an offset are old enough to go too."""
+    def first_offset_since(self, time_ms: int, *, counts_writes: bool) -> int:
+        """The first record that is not older than a time, or else the stable offset.
+
+        `counts_writes`: a record is no older than its write, whatever its timestamp.
+        """
+        for offset in range(self.start_offset, self.stable_offset):
+            if (entry := self._entries[offset]) is not None:
+                written_ms = self.written_ms.get(offset, -1) if counts_writes else -1
+                if max(entry[_ROW][OUT_TIMESTAMP], written_ms) >= time_ms:
+                    return offset
+        return self.stable_offset
+
+    def compact(self, deletes_before: int = 0, end_offset: int = 2**63) -> None:
+        """Keep each key's last record below `end_offset`. Deletes below `deletes_before` go too."""
         seen: set[bytes | None] = set()
         for message in reversed(self.read()[0]):
-            offset = message.offset()
+            if (offset := message.offset()) >= end_offset:
+                continue
             if message.key() in seen or (message.value() is None and offset < deletes_before):
                 self._entries[offset] = None
                 self.compacted.add(offset)

@@ -68,8 +68,9 @@ class MemoryReader:
         for part in parts[self._turn :] + parts[: self._turn]:
             log = topics[part[0]][part[1]]
             offset = self._positions[part]
-            if offset > log.end_offset:  # out of range
-                offset = self._positions[part] = 0
+            if not log.start_offset <= offset <= log.end_offset:
+                polled.skipped[part] = offset
+                offset = self._positions[part] = log.start_offset
             self._seen_ends[part] = log.end_offset
             stable_offset = log.stable_offset
             self.seen_s[part] = self._cluster.clock.now_s
@@ -273,4 +274,7 @@ class MemoryInput:
         if offset >= 0:
             return offset
         is_first = self._reads_from_start or part[0] in self._terms.from_start
-        return 0 if is_first else self._cluster.log(*part).stable_offset
+        if part[0] not in self._cluster.topics:
+            return 0
+        log = self._cluster.log(*part)
+        return log.start_offset if is_first else log.stable_offset

@@ -1,4 +1,4 @@
-"""The base of a worker's consumer: handles newly assigned partitions and lost records.
+"""The base of a worker's consumer: handles newly assigned partitions.
 
 The consumers on librdkafka and on flowlog's own client share it.
 """
@@ -8,13 +8,10 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from typing import Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.client.offsets import Partition, start_offsets
-from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import (
     OFFSET_UNKNOWN,
     Committed,
@@ -23,7 +20,6 @@ from flowlog.streams.ports import (
     GroupTerms,
     TopicPart,
 )
-from flowlog.wire.unread import deleted_unread
 
 from .abandoned_commits import end_abandoned_commits
 from .group_protocol import GroupProtocol, is_waiting_for
@@ -99,33 +95,6 @@ class ClusterInput(GroupInput):
     def _start_offset(self, part: TopicPart, offset: int) -> int:
         is_first = offset < 0 and part[0] in self._terms.from_start
         return OFFSET_BEGINNING if is_first else offset
-
-    def _report_skipped(self, skipped: Mapping[TopicPart, int]) -> None:
-        """Log deleted records, unless another worker processed them while this one was frozen."""
-        committed = {}
-        with suppress(ClientError):
-            committed = {
-                (commit.topic, commit.partition): commit.offset
-                for commit in self.committed(skipped)
-            }
-        for part, offset in skipped.items():
-            if committed.get(part, OFFSET_UNKNOWN) <= offset:
-                log.error(
-                    "%s-%d no longer has offset %d, which the app was to read next, so its results"
-                    " may lack records. Check the topic's retention",
-                    *part,
-                    offset,
-                )
-                if not self._terms.connector_id and self._may_have_lost_records(part, offset):
-                    note_loss("input")
-
-    def _may_have_lost_records(self, part: TopicPart, offset: int) -> bool:
-        """In a quiet topic, retention may have deleted only the marker after the last record."""
-        try:
-            [start] = start_offsets(self._quick_cluster, [Partition(*part)]).values()
-        except ClientError:
-            return True
-        return deleted_unread((*part, offset), start) > 0
 
     def _wait_for_committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
         """The partitions to start and their committed offsets; retries while a broker is down.

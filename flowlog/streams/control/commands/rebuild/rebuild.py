@@ -47,6 +47,7 @@ from flowlog.streams.control.planning.rebuild_plan import (
     plan_rebuild,
     stores_to_keep,
 )
+from flowlog.streams.control.resources.input_holds import release_topics
 from flowlog.streams.control.resources.inventory import (
     Inventory,
     state_folders,
@@ -368,8 +369,11 @@ class Rebuild:
             if only_own and versions.rebuild != self._name:
                 break
             if self._log.propose(versions.settled()):
-                if not versions.is_rollback:
-                    self._delete(application_id(self.app, versions.next))
+                abandoned = application_id(self.app, versions.next)
+                if versions.is_rollback:
+                    release_topics(self._admin, abandoned)
+                else:
+                    self._delete(abandoned)
                 return versions.next
         return 0
 

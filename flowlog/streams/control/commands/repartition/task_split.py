@@ -19,7 +19,7 @@ from flowlog.streams.ports import Admin, AdminTransaction
 from flowlog.streams.progress.merged_input import unpack_done
 from flowlog.streams.progress.watermarks import carried_writer, signature, take_signature
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs, expiry_header
-from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
+from flowlog.streams.stored.positions import END_UNKNOWN, START_UNKNOWN, Backfill, TaskPosition
 from flowlog.streams.stored.start_position import start_position
 from flowlog.streams.topology.topology import Source, SubTopology, Topology
 
@@ -139,7 +139,14 @@ class TaskSplit:
                 changelog, (INPUTS_KEY, encode_inputs(inputs), 0, headers, None)
             )
         return {
-            Partition(topic, number): replace(position, topic_id=topic_id, offset=offset)
+            Partition(topic, number): replace(
+                position,
+                topic_id=topic_id,
+                offset=offset,
+                log_start=olds[topic].log_start
+                if number == parent and topic in olds
+                else START_UNKNOWN,
+            )
             for topic, (topic_id, offset) in inputs.items()
         }
 
@@ -181,6 +188,7 @@ def _of_router(source: Source, old: TaskPosition) -> TaskPosition:
         definition=old.definition,
         commit_number=old.commit_number,
         offset=old.offset,
+        log_start=old.log_start,
         at_ms=old.at_ms,
         topic_id=old.topic_id,
     )
