@@ -357,7 +357,7 @@ def test_a_sink_goes_on_if_only_a_marker_has_expired_with_its_group(unwritten_co
             site.cluster.write("numbers", (b"a", b"9", 10**12, None, None), 0, None)
         site.admin.delete_records({Partition("numbers", 0): 2 + unwritten_count})
         if unwritten_count:
-            site.refusal("but it starts at")
+            assert "but it starts at" in site.gap()
         else:
             site.work([1])
             assert target.values() == [0, 1]

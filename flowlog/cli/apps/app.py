@@ -51,6 +51,7 @@ from flowlog.streams.control.planning.change_plan import advised_findings, probl
 from flowlog.streams.control.planning.change_survey import cluster_problems
 from flowlog.streams.control.planning.rebuild_plan import replay_notes
 from flowlog.streams.control.planning.repeated_calls import calls_after_reset, calls_warning
+from flowlog.streams.control.resources.input_holds import overdue_topics
 from flowlog.streams.control.resources.inventory import Inventory, kind_of, take_inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import unfinished_reset
@@ -246,6 +247,12 @@ def reset_command(
         chosen.note(
             "unused topics are kept; if no other app uses them: "
             + chosen.completed(f"flowlog topics delete {' '.join(kept)}")
+        )
+    for overdue in overdue_topics(admin, name):
+        command = chosen.completed(f"flowlog topics alter {overdue.topic} -s retention.ms=-1")
+        chosen.note(
+            f"warning: {name} holds unread records of {overdue.topic} beyond the retention, and the"
+            f" reset releases them. To keep them for the next worker, first run {command}"
         )
     if begin.anchor is Anchor.START:
         for note in missing_input(admin, plan.sources, topology):

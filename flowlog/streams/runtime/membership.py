@@ -9,6 +9,7 @@ from typing import Final
 from flowlog.base.text_values import plural
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.resources.input_holds import hold_topics
 from flowlog.streams.ports import CommitRefusedError, Committed, TopicPart
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.stored.positions import decode_position
@@ -36,6 +37,7 @@ class Membership:
         self._intake = intake
         self._committer = committer
         self._restart_reason: FlowlogError | None = None
+        self._holds_inputs = False
         tasks.is_taken_over = self._has_commit
         context.input.may_revoke = lambda parts: committer.may_release(self._task_ids(parts))
 
@@ -56,6 +58,7 @@ class Membership:
         if parts:
             self._context.guard.check()
             self._context.topics.check()
+            self._hold_inputs()
             parts = self._context.matches.startable(parts)
             self._end_open_transactions(parts)
         if here := self._partitions_of(self._task_ids(parts)):
@@ -107,6 +110,13 @@ class Membership:
         log.warning("%s: lost its partitions", self._context.app)
         self._tasks.counters.rebalances += 1
         self._committer.drop_work()
+
+    def _hold_inputs(self) -> None:
+        """Have the broker keep the unread input. Before the group exists, nobody would see its hold."""
+        if not self._holds_inputs:
+            context = self._context
+            hold_topics(context.admin, context.app, context.topics.topology.source_topics())
+            self._holds_inputs = True
 
     def _task_ids(self, parts: Collection[TopicPart]) -> set[TaskId]:
         return {self._tasks.task_id_of(*part) for part in parts}

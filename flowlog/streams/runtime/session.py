@@ -17,7 +17,7 @@ from typing import Final, Self
 from flowlog.streams.control.logs.event_secrets import EventSecrets
 from flowlog.streams.control.logs.matches import MatchWatch
 from flowlog.streams.control.planning.flawed_views import FlawedView, NewCode, unasked_flaws
-from flowlog.streams.control.resources.input_holds import hold_inputs
+from flowlog.streams.control.resources.input_holds import release_stale_holds
 from flowlog.streams.control.startup.outboxes import placed_with_outboxes
 from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import StateError
@@ -378,7 +378,7 @@ def _connect(
         partitions=app.partitions,
         is_live=guard.role.is_live,
     )
-    hold_inputs(admin, topics.topology, guard.versions)
+    release_stale_holds(admin, topics.topology, guard.versions)
     # Without a transaction, a crash would let a migration convert some rows twice.
     is_transactional = app.processing != "at_least_once" or topics.may_migrate
     output = transport.open_output(

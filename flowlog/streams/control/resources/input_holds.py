@@ -57,12 +57,13 @@ def topics_held_by(admin: Admin, group: str) -> frozenset[str]:
         return frozenset()
 
 
-def hold_inputs(admin: Admin, topology: Topology, versions: Versions) -> None:
-    """Hold the inputs of a starting worker's version.
+def release_stale_holds(admin: Admin, topology: Topology, versions: Versions) -> None:
+    """At a worker's start, release the topics that its code no longer reads.
 
     The live version also releases what its previous version held, and the sinks that have left the code.
     """
-    hold_topics(admin, topology.app, topology.source_topics())
+    if held := topics_held_by(admin, topology.app):
+        hold_topics(admin, topology.app, held.intersection(topology.source_topics()))
     name, version = name_and_version(topology.app)
     if version != versions.live or not admin.keeps_unread_records(topology.app):
         return
