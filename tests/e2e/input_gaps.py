@@ -6,7 +6,7 @@ from uuid import uuid4
 from confluent_kafka import Producer
 
 import flowlog as fl
-from flowlog.cli import main
+from flowlog.cli.main import main
 from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 import flowlog as fl
-from flowlog.cli import main
+from flowlog.cli.main import main
 from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings

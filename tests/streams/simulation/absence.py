@@ -98,7 +98,7 @@ def answer_in(read):
         return {key.decode(): value for key, value in rows(topic).items()}
 
     hourly = {
-        (key[:-16].decode(), int.from_bytes(key[-16:-8])): count
+        (key[:-12].decode(), int.from_bytes(key[-12:-4])): count
         for key, count in rows("shop-hourly-changelog").items()
     }
     return {
