@@ -209,19 +209,16 @@ class ReplicaTask:
     def _maybe_roll(self) -> None:
         """Roll the active segment early if local retention calls for it.
 
-        This happens only once in an interval: records with old timestamps expire as they arrive.
+        This happens only once in an interval, however small the local retention is.
         """
         log = self._log
         active = self._log.segments.active
         if anyio.current_time() < self._next_roll_s or log.failure or not active.size_bytes:
             return
-        first_ms = active.first_batch_timestamp()
-        if first_ms is None or first_ms < 0:
-            first_ms = active.modified_ms
         if decisions.rolls_early(
             log.config.local,
             size_bytes=active.size_bytes,
-            age_ms=self._expiry_ms() - first_ms,
+            age_ms=self._expiry_ms() - active.begun_ms(),
             is_oldest=active.size_bytes == log.size_bytes,
         ):
             self._next_roll_s = anyio.current_time() + self._remote.interval_s
@@ -321,6 +318,8 @@ class LeaderTask(ReplicaTask):
         is_bounded = max(log.config.retention_ms, log.config.retention_bytes) >= 0
         if log.has_remote_part and is_bounded and anyio.current_time() >= self._next_expiry_s:
             oldest = await self._catalogue.entries_around(head, 0)
+            holds = self._remote.holds
+            held = await holds.look_up([log] if holds.stops_retention(log.topic) else [])
             self._writer.check_leading()
             self._next_expiry_s = anyio.current_time() + self._remote.interval_s
             later = (
@@ -336,6 +335,7 @@ class LeaderTask(ReplicaTask):
                 now_ms=self._expiry_ms(),
                 high_watermark=self.replica.high_watermark,
                 log_start_offset=log.log_start_offset,
+                held_from=held.for_retention(self.replica),
             )
             if self._remote.may_expire:
                 self._move_start(start_offset)
