@@ -270,7 +270,7 @@ ALERTS: Final = (
         ' "group", "$1", "app", "(.*)")) > 0'
         f" unless on (group) last_over_time({_INACTIVE}[1h])",
         "{{ $value }} records of {{ $labels.topic }} were deleted before {{ $labels.group }} read them.",
-        "Raise the topic's retention, and send them again. `retention.ms` counts from the records' own timestamps.",
+        "Raise the topic's retention, and send them again.",
     ),
     Alert(
         "FlowlogDataLoss",
