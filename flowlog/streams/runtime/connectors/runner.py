@@ -360,6 +360,7 @@ class _ConnectorLoop:
         status.error = _text(error)
         if isinstance(error, SinkGapError):  # The sink waits for the resync, and the app goes on.
             status.error = f"{error.code}: {status.error}. Hint: {error.hint}"
+            self.target_waits.clear()
         status.state = "retrying"
         status.retries += 1
         log.debug("%s failed", what, exc_info=error)
