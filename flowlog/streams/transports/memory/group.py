@@ -69,6 +69,11 @@ class Group:
             member.silent_since_s() == inf for member in self.members.values()
         )
 
+    def use_classic_protocol(self) -> None:
+        """Change the protocol, as a first member does. A request may have made the group before."""
+        self.is_incremental = False
+        self.assignor = "range"
+
     def join(self, member: Member) -> None:
         """Add a member, or rebalance because its topics have changed."""
         self.members[member.id] = member

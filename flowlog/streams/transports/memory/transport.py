@@ -9,7 +9,6 @@ from flowlog.streams.ports import GroupTerms, Output, Work
 
 from .admin import MemoryAdmin
 from .cluster import MemoryCluster
-from .group import Group
 from .machine import Machine, SteppedWork
 from .output import MemoryOutput
 from .readers import MemoryInput
@@ -41,6 +40,5 @@ class MemoryTransport:
 
     def open_input(self, terms: GroupTerms, stop: threading.Event) -> MemoryInput:
         if terms.connector_id:
-            classic = Group(self.clock.monotonic_s, is_incremental=False)
-            self._cluster.groups.setdefault(terms.group, classic)
+            self._cluster.group(terms.group).use_classic_protocol()
         return MemoryInput(self._cluster, self.machine, self.settings, terms, stop)
