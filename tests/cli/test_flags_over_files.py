@@ -86,7 +86,7 @@ WITHOUT_SETTING = """
 --interval --ip --iterations --keep --keep-formulas --key --key-column --key-format --key-message
 --key-schema --key-separator --limit --log-format --log-level --longer-than --match
 --max-connections --max-line-size --max-queries --max-timeout --mechanism --memory --metadata
---names --no-color --no-header --no-reload --keep-state --nodes --num-records --offsets --on-error --once
+--names --missing-input --no-color --no-header --no-reload --keep-state --nodes --num-records --offsets --on-error --once
 --operation --output --own-topics --partition --partitions --password-file --payload-delimiter
 --payload-file --payload-monotonic --plan --prefix --producer-id --quiet --rate --record-size
 --records --registry --replay --replication-factor --reporting-interval --sample --samples --save

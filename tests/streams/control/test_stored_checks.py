@@ -218,6 +218,17 @@ def test_a_table_that_may_have_missed_deletes_is_reported(
     )
 
 
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_held_table_is_reported_only_if_unread_records_were_compacted(is_compacted, caplog):
+    admin = Bench()
+    topology = admin.run(joining(), offset=2, at_ms=1)
+    admin.set_held_topics("app", ["other"])
+    admin.write("other", *[b"k"] * 4)
+    admin.cluster.log("other", 0).compact(end_offset=4 if is_compacted else 2)
+    offset_checks.report_expired_deletes(admin, topology, admin.inventory(topology))
+    assert ("was down for longer" in caplog.text) == is_compacted
+
+
 def test_a_start_looks_twice_at_a_reset_that_may_just_have_ended():
     admin = Bench()
     topology, started_s = admin.run(counting()), admin.clock.now_s

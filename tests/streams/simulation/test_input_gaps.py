@@ -3,6 +3,7 @@
 from contextlib import closing
 
 import pytest
+from msgspec.structs import replace
 
 import flowlog as fl
 from flowlog.client.offsets import Partition
@@ -11,13 +12,20 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.checks.input_gaps import Gap, gap_after
 from flowlog.streams.control.commands.accept import accept_gaps
 from flowlog.streams.losses import noted_losses
-from flowlog.streams.stored.positions import START_UNKNOWN, TaskPosition
+from flowlog.streams.ports import Committed
+from flowlog.streams.stored.positions import (
+    START_UNKNOWN,
+    TaskPosition,
+    decode_position,
+    encode_position,
+)
 from flowlog.streams.transports.memory.backup import MemoryBackup
 from flowlog.streams.transports.memory.log import Transaction
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.control.bench import failing
 from tests.streams.simulation import commands
 from tests.streams.simulation.mirror import PickyTarget
+from tests.streams.simulation.test_repartition import ledger, started
 from tests.streams.simulation.test_switches import refused
 
 PART = Partition("in", 0)
@@ -193,6 +201,20 @@ def test_a_reset_is_followed_by_a_first_start(site, anchor):
     assert site.work(2) == 2
 
 
+def test_a_repartitioning_and_an_erasure_make_no_gap(site):
+    site.send(*[100] * 9)
+    site.expire()
+    site.work(1)
+    site.expire()
+    site.run(commands.forget(summing(), "k"))
+    site.stop()
+    site.run(commands.repartition(summing(), 2))
+    site.send(2)
+    site.start_workers(1)
+    site.settle(0.5)
+    assert b"2" in [message.value() for message in site.cluster.read("out")]
+
+
 def test_a_trimmed_repartition_topic_and_a_restore_are_no_gap():
     with closing(Site(summing(by=lambda number: "all"))) as site:
         site.work(1)
@@ -205,6 +227,30 @@ def test_a_trimmed_repartition_topic_and_a_restore_are_no_gap():
         site.stop()
         backup.restore(site.cluster)
         assert site.work(2) == 3
+
+
+def test_an_aggregates_expired_outcomes_are_no_gap_unlike_its_commands(caplog):
+    with started(ledger()) as story:
+        outcomes, commands_log = (
+            story.cluster.log(f"a-sums-{x}", 0) for x in ("outcomes", "commands")
+        )
+        story.stop()
+        commit = story.cluster.group("a").offsets[outcomes.topic, 0]
+        position = replace(
+            decode_position(commit.metadata), offset=1
+        )  # It stopped before the echo.
+        story.cluster.commit_offsets(
+            "a", [Committed(outcomes.topic, 0, 1, encode_position(position))]
+        )
+        outcomes.start_offset = outcomes.end_offset
+        story.send(2)
+        story.check(2)
+        assert "were deleted" not in caplog.text
+        story.stop()
+        story.send(2)
+        commands_log.start_offset = commands_log.end_offset
+        with refused("INPUT_MISSING", "of a-sums-commands-0"):
+            story.settle()
 
 
 def test_a_rebuild_that_accepts_missing_input_and_its_rollback_do_not_stop(site):

@@ -91,6 +91,13 @@ def test_the_hold_follows_a_rebuild_and_its_rollback(site):
     assert site.held() == {"a": {"in"}}
 
 
+def test_an_output_that_a_rebuild_adds_to_a_table_is_compacted(site):
+    app = summing(2)
+    app.topics["in"].count(name="seen").to("counts")
+    site.run(commands.rebuild(site, app))
+    assert site.admin.topic_settings("counts")["cleanup.policy"] == "compact"
+
+
 def test_an_aborted_rebuild_holds_nothing(site):
     site.run(commands.rebuild(site, summing(2), holds=True))
     site.run(commands.abort(site, summing(2)))

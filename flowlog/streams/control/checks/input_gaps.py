@@ -4,7 +4,8 @@ A *gap* is a partition's log start beyond the app's committed position. Nobody c
 offsets held, so tasks commit past the markers and aborted records at a partition's end.
 
 The app's repartition topics are not judged. They have no retention, and the app trims them itself, so a
-backup may lack watermarks that its offsets have yet to pass.
+backup may lack watermarks that its offsets have yet to pass. Nor are the outcomes of an aggregate: a task
+reads those only after it has committed them with their effects.
 """
 
 from __future__ import annotations
@@ -32,6 +33,12 @@ class Gap:
 
     def __str__(self) -> str:
         return f"offsets {self.start} to {self.end - 1} of {self.part}"
+
+
+def judged_topics(topology: Topology) -> set[str]:
+    """The inputs in which a gap is a loss."""
+    outcomes = {aggregate.outcomes for aggregate in topology.aggregate_topics()}
+    return set(topology.source_topics()) - topology.own_topics() - outcomes
 
 
 def gap_after(position: TaskPosition, part: Partition, log_start: int) -> Gap | None:
@@ -67,7 +74,7 @@ def unaccepted_gaps(
 
     Running workers may have fetched the records in time, and find a gap themselves.
     """
-    topics = set(topology.source_topics()) - topology.accepted_missing
+    topics = judged_topics(topology) - topology.accepted_missing
     current = {part: position for part, position in positions.items() if part[0] in topics}
     gaps = find_gaps(admin, topology.app, current)
     if gaps and not admin.members(topology.app):

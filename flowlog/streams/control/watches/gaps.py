@@ -8,7 +8,7 @@ from typing import Final
 
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
-from flowlog.streams.control.checks.input_gaps import Gap, gap_after, gap_error
+from flowlog.streams.control.checks.input_gaps import Gap, gap_after, gap_error, judged_topics
 from flowlog.streams.control.planning.rebuild_input import history_topics, refuse_gaps
 from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin, Committed, TopicPart
@@ -29,7 +29,7 @@ class GapWatch:
     def __init__(self, admin: Admin, topology: Topology) -> None:
         self._admin = admin
         self._topology = topology
-        self._own_topics = topology.own_topics()
+        self._judged = judged_topics(topology)
         self._starts: dict[TopicPart, int] = {}
         """See `TaskPosition.log_start`."""
 
@@ -40,7 +40,7 @@ class GapWatch:
             part = commit.topic, commit.partition
             position = decode_position(commit.metadata, commit.offset)
             self._starts[part] = position.log_start if position else START_UNKNOWN
-            if self._starts[part] == START_UNKNOWN and commit.topic not in self._own_topics:
+            if self._starts[part] == START_UNKNOWN and commit.topic in self._judged:
                 unknown[Partition(*part)] = position
         try:
             ranges = self._admin.offset_ranges(unknown) if unknown else {}
@@ -74,15 +74,16 @@ class GapWatch:
             refuse_gaps([f"{gap} were deleted" for gap in refused])
         for gap in gaps:
             self._starts[gap.part.topic, gap.part.number] = gap.end
-            log.error("%s: %s were deleted before the app read them", topology.app, gap)
-            if is_live and gap.part.topic not in self._own_topics:
+            if gap.part.topic not in topology.echo_topics():
+                log.error("%s: %s were deleted before the app read them", topology.app, gap)
+            if is_live and gap.part.topic in self._judged:
                 note_loss("input")
 
     def _needed_topics(self, versions: Versions, *, is_live: bool) -> Collection[str]:
         """The inputs whose gaps the user has not accepted, in the code or for this rebuild."""
         topology = self._topology
         if is_live:
-            return set(topology.source_topics()) - self._own_topics - topology.accepted_missing
+            return self._judged - topology.accepted_missing
         accepted = {missed.topic for missed in versions.missed}
         return set(history_topics(topology, versions.kept)) - accepted
 
