@@ -302,13 +302,20 @@ def test_a_worker_that_starts_at_the_prompt_stops_the_reset_and_is_not_locked_ou
         wait_until(holds(module.spent, "ada", 210), what="as before")
 
 
-def test_input_that_was_deleted_before_it_was_read_is_reported(
-    ran: Shop, ask: Ask, capsys: pytest.CaptureFixture[str]
+def test_input_that_was_deleted_before_it_was_read_stops_the_app_until_it_is_accepted(
+    ran: Shop, ask: Ask
 ) -> None:
+    def problems() -> Any:
+        return json.loads(ask("app", "describe", ran.file, "-o", "json"))["problems"]
+
     ran.send("orders", 5)
     ask("topics", "trim", f"{ran.name}-orders", "--before", "end", "--execute")
+    [problem] = problems()
+    assert problem["code"] == "INPUT_MISSING"
+    assert f"offsets 2 to 2 of {ran.name}-orders" in problem["message"]
+    ask(*problem["try"].split()[1:])
     with ran.worker():
-        assert f"offsets 2 to 2 of {ran.name}-orders" in capsys.readouterr().err
+        assert problems() == []
 
 
 def test_describe_shows_what_the_app_has(ran: Shop, ask: Ask, run: Run) -> None:

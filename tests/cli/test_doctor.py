@@ -422,7 +422,7 @@ def test_losses_and_unmatched_records_are_shown(doctor, flowlog_broker, tmp_path
     name, bootstrap = f"doctor-{uuid4().hex[:8]}", flowlog_broker.bootstrap
     app = fl.App(name, partitions=1)
     numbers = app.topic(f"{name}-in", value=int)
-    numbers.window(fl.tumbling("1s", grace="0s")).count(name="per-second")
+    numbers.count(name="per-second", window=fl.tumbling("1s", grace="0s"))
 
     @app.join(numbers, app.table(f"{name}-factors", value=int))
     def scaled(number: int, factor: int) -> int:

@@ -209,6 +209,10 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
 
         wait_until(is_reached, what=f"a total of {total}", deadline_s=120)
 
+    def holds_orders(group):
+        held = admin_of(Cluster(ClientSettings(kafka.bootstrap))).held_topics(group)
+        return "orders" in (held or ())
+
     files = {version: str(tmp_path / f"shop_{version}.py") for version in (1, 2)}
     for version in files:
         (tmp_path / f"shop_{version}.py").write_text(CODE.format(version=version))
@@ -220,6 +224,7 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
     with ExitStack() as running:
         worker = start(1)
         wait_for(worker, 3)
+        assert holds_orders("shop") != isinstance(kafka, KafkaNode)
         assert (
             json.loads(flowlog("state", "get", "totals", "all", "--http", worker.http))["value"]
             == 3
@@ -255,6 +260,7 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
         wait_for(worker, 14)
         worker.stop()
         flowlog("app", "reset", files[2], "-y", "--to", "end", *state)
+        assert not any(map(holds_orders, ("shop", "shop.v2")))
         Path(files[2]).write_text(CODE.format(version=2) + PATTERN)
         flowlog("produce", "copies", stdin="5\n")
         worker.start()
