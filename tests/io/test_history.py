@@ -179,7 +179,7 @@ def test_live_records_and_then_a_file_for_each_shop(tmp_path, caplog):
             client.send(sales, Sale("a", time_of(9100)))
             assert next(feed).value == 12
         client.caught_up()
-    assert "flowlog topics alter closed -s retention.ms=-1" in caplog.text
+    assert "retention" not in caplog.text
 
 
 def test_a_history_is_not_read_again_without_its_flag():

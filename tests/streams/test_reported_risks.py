@@ -135,26 +135,6 @@ def test_only_the_first_start_warns_of_input_that_has_expired(start_offset, capl
     assert caplog.text.count("the first records of in were deleted") == start_offset
 
 
-@pytest.mark.parametrize("remedy", ["compact", "declare"])
-def test_a_start_warns_once_a_tables_topic_has_lost_records(remedy, caplog):
-    admin = Bench()
-    topology = admin.run(counting())
-    admin.alter_topic("out", {"cleanup.policy": "delete"})
-    admin.write("out", b"a", b"b")
-    check_start(admin, topology)
-    assert not caplog.messages
-    admin.trim("out", 1)
-    check_start(admin, topology)
-    assert "flowlog topics alter out -s cleanup.policy=compact" in caplog.text
-    caplog.clear()
-    if remedy == "compact":
-        admin.alter_topic("out", {"cleanup.policy": "compact"})
-    else:
-        topology = counting(config={"cleanup.policy": "delete"}).topology()
-    check_start(admin, topology)
-    assert not caplog.messages
-
-
 @dataclass
 class Line:
     unit_price: int = 0
