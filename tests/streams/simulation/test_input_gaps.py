@@ -301,6 +301,24 @@ def test_a_gap_stops_only_the_sink_which_goes_on_once_it_is_accepted():
         assert target.values == [1, 2]
 
 
+def test_a_sinks_gap_ends_a_single_run():
+    app, target = summing(), PickyTarget(None)
+    app.topics["in"].to(target, name="copy")
+    with closing(Site(app, runs_connectors=True)) as site:
+        target._simulation = site
+        site.work(1)
+        site.run_for(3)
+        [worker] = site._workers()
+        worker.connectors.hold_sinks()
+        site.run_for(1)
+        site.work(100)
+        site.expire()
+        worker.connectors.orders["copy"].is_once = True
+        worker.connectors.release_sinks()
+        with refused("INPUT_MISSING", "sink a/copy: the target needs in-0 from offset 1"):
+            site.run_for(3)
+
+
 @pytest.mark.parametrize(
     ("offset", "known_start", "start", "first_missing"),
     [
