@@ -58,12 +58,9 @@ class RunCounts:
     def start_over(self, sources: Collection[str]) -> None:
         """Drop the counts that a recompute repeats.
 
-        The steps get all records again, and these sources read all rows again. Results that are in
-        a topic stay there, and so does their risk from its retention.
+        The steps get all records again, and these sources read all rows again.
         """
-        expiring_count = self._of_steps["losses"]["results"]
         self._of_steps.clear()
-        self._of_steps["losses"] += Counter(results=expiring_count)
         for counts, name in product(self._of_sources.values(), sources):
             del counts[name]
 
