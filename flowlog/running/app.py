@@ -69,9 +69,11 @@ class App(DeclaredApp):
         future_start: whether a stream may begin further ahead of the clock than that.
         leader_wait: after the leader of a busy partition has failed, windows and timers wait at most
             this long for its producers to find the new one. "90s" unless given.
-        replication_factor: of the topics that the app creates; the broker's default if None.
+        replication_factor: of the topics that the app creates; if None, the brokers' default, or 3 on
+            three brokers where nobody has set that.
         accept_missing_input: the names of topics from which a backfill may compute results, although
             records have expired or were compacted; or of changelogs that have lost their first records.
+            The app also goes on after any gap in these topics.
         accept_grown_input: the names of topics that have got more partitions, and whose keys may
             therefore be split between tasks, or have their records reordered.
         registry: the schema registry, as a URL or an `fl.Registry`; `FLOWLOG_REGISTRY` if None.

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from unittest.mock import Mock
 from uuid import UUID
 
 from flowlog.broker.controller.image import PartitionImage
@@ -58,7 +59,7 @@ class LeaderStory:
             0,
             log,
             leader_epoch=EPOCH,
-            group_commit=GroupCommit(),
+            group_commit=Mock(GroupCommit),  # The story says when a flush happens.
             replicas=Replicas(1, self.image, before, 0) if brokers > 1 else None,
             high_watermark=known if brokers > 1 else None,
         )
