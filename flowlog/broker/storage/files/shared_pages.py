@@ -58,13 +58,13 @@ def unshare(fd: int, position: int) -> None:
             copied_bytes = 0
             while chunk := os.pread(fd, COPY_CHUNK_BYTES, copied_bytes):
                 copied_bytes += os.write(copy, chunk)
-            sync(copy)
+            os.fsync(copy)
             os.rename(temporary, path)
         except OSError:
             os.remove(temporary)
             raise
         os.dup2(copy, fd, inheritable=False)
-        sync(directory)
+        os.fsync(directory)
 
 
 def _sent_end(fd: int) -> int:
