@@ -145,6 +145,7 @@ def _replacements(world: World) -> Iterator[tuple[object, str, object]]:
     yield connection, "perf_counter", _now_s
     yield os, "urandom", world.random.randbytes
     yield anyio.to_thread, "run_sync", _run_sync
+    yield group_commit, "FlushThreads", _FlushThreads
     yield group_commit, "CLOSING_THREADS", 1
     yield reserve, "SIZE_BYTES", 1
     yield open_listeners, "Listener", _Listener
@@ -162,6 +163,15 @@ def _now_s() -> float:
 async def _run_sync(function: Callable[..., Any], *arguments: Any, **_: Any) -> Any:
     with anyio.CancelScope(shield=True):
         return await asyncio.get_running_loop().run_in_executor(None, function, *arguments)
+
+
+class _FlushThreads:
+    def start(self, work: Callable[[], None], on_end: Callable[[Any], None]) -> None:
+        running = asyncio.get_running_loop().run_in_executor(None, work)
+        running.add_done_callback(lambda _: on_end(running.exception()))
+
+    def close(self) -> None:
+        pass
 
 
 class _Listener:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final
@@ -20,16 +20,13 @@ from typing import Final
 from flowlog.broker.durations import Durations
 from flowlog.errors import StorageError
 
+from .flush_threads import FlushThreads, OnEnd
 from .log_flusher import FlushJob
 from .partition_log import PartitionLog
 
-FLUSHING_THREADS: Final = 32
-"""The partitions of a commit are synced at once. A thread starts only when all others are busy."""
 STALLED_S: Final = 5.0
 
-OnFlushed = Callable[[Exception | None], None]
-"""Called at the end of a flush, with the error if it has failed."""
-_Waiting = deque[tuple[int, OnFlushed]]
+_Waiting = deque[tuple[int, OnEnd]]
 
 
 class GroupCommit:
@@ -45,7 +42,7 @@ class GroupCommit:
         self.durations = Durations()
         self._idle = asyncio.Event()
         self._idle.set()
-        self._threads = ThreadPoolExecutor(FLUSHING_THREADS, thread_name_prefix="flowlog-flush")
+        self._threads = FlushThreads()
 
     async def wait_flushed(self, log: PartitionLog, offset: int) -> None:
         """Return once every record below `offset` is on the disk.
@@ -62,7 +59,7 @@ class GroupCommit:
             self.request(log, offset, partial(_resolve, done))
             await done
 
-    def request(self, log: PartitionLog, offset: int, on_flushed: OnFlushed) -> None:
+    def request(self, log: PartitionLog, offset: int, on_flushed: OnEnd) -> None:
         """Have the records below `offset` flushed, and call back once they are, or are truncated.
 
         Raises as `wait_flushed` if the flush cannot begin.
@@ -98,24 +95,22 @@ class GroupCommit:
     async def close(self) -> None:
         """Return when no flush is under way; none may begin any more."""
         await self._idle.wait()
-        self._threads.shutdown()
+        self._threads.close()
 
     def _begin(self, log: PartitionLog, *, up_to: int | None = None) -> None:
         job = log.flusher.begin(up_to=up_to)
         self._idle.clear()
-        loop = asyncio.get_running_loop()
-        self._began_s[log] = loop.time()
-        running = loop.run_in_executor(self._threads, job.run)
-        running.add_done_callback(partial(self._end, log, job))
+        self._began_s[log] = asyncio.get_running_loop().time()
+        self._threads.start(job.run, partial(self._end, log, job))
 
-    def _end(self, log: PartitionLog, job: FlushJob, running: asyncio.Future[None]) -> None:
+    def _end(self, log: PartitionLog, job: FlushJob, sync_error: Exception | None) -> None:
         """Wake the waiters that the job covered, and start another flush if any remain."""
-        self.durations.add(running.get_loop().time() - self._began_s[log])
+        self.durations.add(asyncio.get_running_loop().time() - self._began_s[log])
         waiting = self._rounds[log]
-        flushed: list[OnFlushed] = []
+        flushed: list[OnEnd] = []
         failure = None
         try:
-            _finish(log, job, running)
+            _finish(log, job, sync_error)
             while waiting and not log.recovery_point < waiting[0][0] <= log.log_end_offset:
                 flushed.append(waiting.popleft()[1])
             if waiting:
@@ -132,8 +127,7 @@ class GroupCommit:
             on_flushed(failure)
 
 
-def _finish(log: PartitionLog, job: FlushJob, running: asyncio.Future[None]) -> None:
-    error = running.exception()
+def _finish(log: PartitionLog, job: FlushJob, error: Exception | None) -> None:
     if error is None:
         log.flusher.finish(job)
     elif isinstance(error, OSError):
