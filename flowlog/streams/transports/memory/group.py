@@ -47,6 +47,8 @@ class Group:
         self.is_incremental = is_incremental
         self.assignor = "flowlog" if is_incremental else "range"
         self.offsets: dict[TopicPart, Committed] = {}
+        self.held: frozenset[str] = frozenset()
+        """See `Admin.held_topics`."""
         self.members: dict[str, Member] = {}
         self._now_s = now_s
         self._generation = 0
@@ -66,6 +68,11 @@ class Group:
         return self.is_stable and all(
             member.silent_since_s() == inf for member in self.members.values()
         )
+
+    def use_classic_protocol(self) -> None:
+        """Change the protocol, as a first member does. A request may have made the group before."""
+        self.is_incremental = False
+        self.assignor = "range"
 
     def join(self, member: Member) -> None:
         """Add a member, or rebalance because its topics have changed."""
