@@ -341,6 +341,9 @@ class AdminTransaction(Protocol):
     def commit(self, offsets: Mapping[Partition, tuple[int, str]]) -> None:
         """Commit the records, and the offsets with their metadata. The next transaction begins."""
 
+    def abort(self) -> None:
+        """Abort the records once the brokers have appended them. Nothing may follow."""
+
 
 class Admin(LogAccess, Protocol):
     """An admin client, which reads and changes topics and groups.

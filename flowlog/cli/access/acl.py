@@ -237,7 +237,7 @@ def grant_app_command(
     from flowlog.streams.topology.graph.names import checked_name
 
     chosen = options.current()
-    name, named, prefixes = _needs_of(app, chosen)
+    name, named, prefixes, rewritten = _needs_of(app, chosen)
     named |= {checked_name(topic, "topic") for topic in topics}
     if not named and not is_code(app):
         chosen.note(f"only the own topics of {name} are covered: give its code, or --topic")
@@ -252,6 +252,7 @@ def grant_app_command(
             topics=named,
             read_prefixes=prefixes,
             existing_topics=existing,
+            rewritten=rewritten,
         )
     ]
     _grant(acls, dry_run=dry_run)
@@ -274,7 +275,7 @@ def grant_table_command(
     from flowlog.streams.topology.graph.names import changelog_topic, checked_name
 
     chosen = options.current()
-    name, named, _ = _needs_of(app, chosen)
+    name, named, _, _ = _needs_of(app, chosen)
     versions, inputs = _versions_and_inputs(name, named, chosen)
     existing = chosen.cluster().topic_names()
     for table in tables:
@@ -350,13 +351,17 @@ def _versions_and_inputs(
     return versions, inputs
 
 
-def _needs_of(app: str, chosen: options.Options) -> tuple[str, set[str], list[str]]:
-    """The app's name, the topics that it names, and the prefixes of those that it matches."""
-    from flowlog.streams.control.resources.app_acls import covering_prefix, named_topics
+def _needs_of(app: str, chosen: options.Options) -> tuple[str, set[str], list[str], set[str]]:
+    """The app's name, the topics that it names, the prefixes that it matches, and what it rewrites."""
+    from flowlog.streams.control.resources.app_acls import (
+        covering_prefix,
+        named_topics,
+        rewritten_topics,
+    )
     from flowlog.streams.topology.graph.names import checked_name, name_and_version
 
     if not is_code(app):
-        return name_and_version(checked_name(app, "app")).name, set(), []
+        return name_and_version(checked_name(app, "app")).name, set(), [], set()
     topology = load_app(app).topology()
     prefixes = []
     for pattern in topology.patterns:
@@ -367,7 +372,12 @@ def _needs_of(app: str, chosen: options.Options) -> tuple[str, set[str], list[st
                 f"no ACL can express the pattern {pattern.name}: the app sees only the topics that "
                 "you allow with: flowlog acl add --operation Read --operation DescribeConfigs"
             )
-    return name_and_version(topology.app).name, named_topics(topology), prefixes
+    return (
+        name_and_version(topology.app).name,
+        named_topics(topology),
+        prefixes,
+        rewritten_topics(topology),
+    )
 
 
 def _admin() -> closing[AclAdmin]:

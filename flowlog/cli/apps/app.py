@@ -40,7 +40,6 @@ from flowlog.streams.control.commands.reset import (
     OwnTopics,
     ResetPlan,
     connector_notes,
-    erasure_warning,
     prepare_reset,
     survey_reset,
 )
@@ -272,8 +271,6 @@ def reset_command(
         " delete a topic that must match its table"
         + (f". Tables write to {', '.join(outputs)}" if outputs else "")
     )
-    if erased := erasure_warning(facts):
-        chosen.note(f"warning: {erased}. flowlog app rebuild does not write them")
     for note in connector_notes(plan, inventory.partition_counts):
         chosen.note(note)
     if topology:

@@ -35,7 +35,7 @@ from .planned import carry_out, plan_options
 def forget_command(
     app: str, keys: tuple[str, ...], tables: tuple[str, ...], yes: bool, dry_run: bool
 ) -> None:
-    """Erase a key's rows, windows, timers and dead letters from APP.
+    """Erase a key's rows, windows, timers, dead letters and late records from APP.
 
     APP is the code that the workers run (module:attr or file.py[:attr]). The workers delete the
     rows, also from the tables' sinks, and no rebuild or reset brings them back. The plan shows

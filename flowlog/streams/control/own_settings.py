@@ -8,6 +8,7 @@ A broker's default can lose or change their records in four ways:
 - The limits on timestamps refuse event times far from now, and a changelog's records without a time.
 
 New topics get these settings when they are created, and existing topics when a worker starts.
+From an app's first erasure on, its changelogs also get a time limit for compaction.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from flowlog.client.errors import ClientError
+from flowlog.client.errors import ClientError, is_transient
 from flowlog.streams.ports import Admin
+from flowlog.streams.topology.graph.names import calls_topic
 from flowlog.streams.topology.topology import ANY_TIME, EVENT_TIMES, NO_TIME_LIMIT, Topology
 
 from .creating import on_new_topic
@@ -32,6 +34,9 @@ _TIME_LIMITS: Final = (*ANY_TIME, "message.timestamp.difference.max.ms")
 """Only Kafka 3 has the last one. There it also stands in for the others, so all are set together."""
 _UNLIMITED_MS: Final = (2**63 - 1) // 1_000_000
 """The longest duration of Redpanda, 292 years. A limit of that length counts as none."""
+MAX_LAG: Final = "max.compaction.lag.ms"
+_ERASED_WITHIN_MS: Final = 5 * 86_400_000
+"""It leaves the brokers two days of the promised week. Each such period costs a whole compaction."""
 
 
 def own_settings(topology: Topology) -> dict[str, dict[str, str]]:
@@ -75,6 +80,38 @@ def correct_settings(admin: Admin, topology: Topology) -> None:
             changes |= _lifted_time_limits(current)
         if changes:
             _alter(admin, name, changes, current)
+
+
+def wanted_compaction_lag(admin: Admin, changelog: str) -> dict[str, str]:
+    """The change that has a changelog compacted within days; none if it is, or its settings forbid it."""
+    current = admin.topic_settings(changelog)
+    lag_ms = int(current.get(MAX_LAG) or NO_TIME_LIMIT)
+    is_forbidden = int(current.get("min.compaction.lag.ms") or 0) > _ERASED_WITHIN_MS
+    if not current or lag_ms <= _ERASED_WITHIN_MS or is_forbidden:
+        return {}
+    return {} if admin.has_own_setting(changelog, MAX_LAG) else {MAX_LAG: str(_ERASED_WITHIN_MS)}
+
+
+def limit_compaction_lag(admin: Admin, topology: Topology) -> None:
+    """Have the brokers compact the changelogs within days, so that erased rows go. A refusal is logged."""
+    names = [topic.name for topic in topology.internal_topics if topic.kind == "changelog"]
+    for name in *names, calls_topic(topology.app):
+        try:
+            if changes := wanted_compaction_lag(admin, name):
+                admin.alter_topic(name, changes)
+        except ClientError as error:
+            if is_transient(error):
+                raise
+            log.warning(
+                "%s. So %s may keep erased rows for ever. An administrator can limit that:"
+                " flowlog topics alter %s -s %s=%d%s",
+                error,
+                name,
+                name,
+                MAX_LAG,
+                _ERASED_WITHIN_MS,
+                admin.settings.option,
+            )
 
 
 def _inherited_changes(

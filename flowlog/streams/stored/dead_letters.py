@@ -20,6 +20,8 @@ from flowlog.client.records import Headers, ReceivedRecord
 from flowlog.errors import FlowlogError
 from flowlog.streams.topology.graph.names import dlq_topic, name_and_version
 
+from .moved_records import as_first_written
+
 PREFIX: Final = "__streams.errors."
 INPUT_HEADER: Final = PREFIX + "input"
 BACKFILL_ROLE: Final = "backfill "
@@ -256,7 +258,8 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     It is in MessagePack: as JSON a large letter would not fit.
 
     letter: the `Letter.identity`.
-    record: of a request to replay: a copy of the letter, which retention may delete meanwhile.
+    record: of a request to replay: a copy of the letter, which retention may delete meanwhile. It is
+        taken out when the letter's key is erased.
     request: of an outcome: the offset of its request.
     carried: the letter's input after a switch or a reset. Such an entry changes no state: it is a
         refusal of no request.
@@ -277,21 +280,48 @@ class ReplayLog:
 
     def __init__(self) -> None:
         self.waiting: dict[str, tuple[int, Letter]] = {}
-        """By identity, oldest request first: its offset, and the letter."""
+        """By identity: the offset of the request, and the letter."""
+        self._entries: dict[str, dict[int, Entry]] = {}
         self._states: dict[str, tuple[State, str]] = {}
         self._carried: dict[tuple[str, str], StepInput] = {}
 
     def take(self, offset: int, entry: Entry) -> None:
-        """Apply the next entry. A request counts only if the letter is open or was refused."""
+        """Apply an entry, at the offset at which it was first written.
+
+        After a rewrite of the log, its copy may come a second time, or behind newer entries.
+        """
+        name = entry.letter
+        entries = self._entries.setdefault(name, {})
+        if offset in entries:
+            return
+        is_newest = offset > max(entries, default=-1)
+        if entry.state in ("replayed", "dropped"):  # No earlier request needs its copy any more.
+            entries |= {
+                earlier: msgspec.structs.replace(request, record=None)
+                for earlier, request in entries.items()
+                if earlier < offset
+            }
+        entries[offset] = entry
+        if is_newest:
+            self._apply(offset, entry)
+            return
+        self._states.pop(name, None)
+        self.waiting.pop(name, None)
+        for each in sorted(entries):
+            self._apply(each, entries[each])
+
+    def _apply(self, offset: int, entry: Entry) -> None:
+        """A request counts only if the letter is open or was refused."""
         name = entry.letter
         if entry.carried is not None:
             self._carried[name, entry.carried.app] = entry.carried
         before, _ = self._states.get(name, ("open", ""))
         if entry.state == "waiting":
             allowed = ("replayed",) if entry.is_lost else ("open", "refused")
-            if before not in allowed or entry.record is None:
+            if before not in allowed:
                 return
-            self.waiting[name] = offset, Letter(name, entry.record)
+            if entry.record is not None:
+                self.waiting[name] = offset, Letter(name, entry.record)
         elif entry.state == "refused":
             if name not in self.waiting or self.waiting[name][0] != entry.request:
                 return
@@ -321,7 +351,8 @@ def letters_of(app: str, records: Iterable[ReceivedRecord], replays: ReplayLog) 
     """
     by_identity: dict[str, Letter] = {}
     for record in sorted(
-        records, key=lambda record: (record.timestamp_ms, record.partition, record.offset)
+        map(as_first_written, records),
+        key=lambda record: (record.timestamp_ms, record.partition, record.offset),
     ):
         place = f"{record.partition}-{record.offset}"
         letter = Letter(

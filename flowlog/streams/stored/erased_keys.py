@@ -41,8 +41,22 @@ class ErasedKey(NamedTuple):
 
 def key_in_sink(sink: DeclaredSink, request: Erasure) -> bytes | None:
     """The key whose old results a stream's sink must not write; None if the erasure spares the sink."""
-    origins = lineage.origins_of_sink(sink)
-    stores = list(lineage.stores_before(sink.node, keeping_keys=True)) if sink.node else []
+    return _key_in_stream(sink.node, lineage.origins_of_sink(sink), request)
+
+
+def key_in_topic(writers: Iterable[Node], request: Erasure) -> bytes | None:
+    """The erased key in a topic with these steps' results or late records; None unless all have it."""
+    keys = {
+        request.tables.get(step.name)
+        if step.has_store and (step.name in request.tables or step.name in request.spared)
+        else _key_in_stream(step, lineage.origins_of(step), request)
+        for step in writers
+    }
+    return keys.pop() if len(keys) == 1 else None
+
+
+def _key_in_stream(step: Node | None, origins: set[str], request: Erasure) -> bytes | None:
+    stores = list(lineage.stores_before(step, keeping_keys=True)) if step else []
     if stores and all(store.name in request.spared for store in stores):
         return None
     if shared := origins & request.origins.keys():
@@ -51,7 +65,7 @@ def key_in_sink(sink: DeclaredSink, request: Erasure) -> bytes | None:
 
 
 class ErasedKeys:
-    """The erased keys of each store and sink.
+    """The erased keys of each store, sink and output topic.
 
     This class does no I/O. A record's erasure epoch is the number of the last erasure before it, or 0.
     """
@@ -63,6 +77,8 @@ class ErasedKeys:
         self.by_store = defaultdict[str, dict[bytes, ErasedKey]](dict)
         self.by_sink_topic = defaultdict[str, dict[bytes, ErasedKey]](dict)
         """For the topics that only a stream's sink reads."""
+        self.by_output = defaultdict[str, dict[bytes, ErasedKey]](dict)
+        """For the `outputs`."""
         self.by_key = defaultdict[bytes, list[Erasure]](list)
         self._topology = topology
         self._topic_ids = topic_ids
@@ -93,6 +109,15 @@ class ErasedKeys:
             if sink.node and (key := key_in_sink(sink, request)) is not None:
                 by_time = not lineage.is_traceable(sink.node, keys, self._rewritten)
                 self.by_sink_topic[sink.topic.name][key] = ErasedKey(request.number, by_time)
+        for topic, writers in self.outputs.items():
+            if topic not in request.spared and (key := key_in_topic(writers, request)) is not None:
+                # What a store emits is never old: the store has dropped the old records.
+                by_time = not any(
+                    lineage.is_traceable(step, keys, self._rewritten)
+                    or any(earlier.has_store for earlier in lineage.steps_before(step))
+                    for step in writers
+                )
+                self.by_output[topic][key] = ErasedKey(request.number, by_time)
         for key in {request.key, *request.tables.values(), *request.origins.values()}:
             self.by_key[key].append(request)
 
@@ -176,6 +201,11 @@ class ErasedKeys:
         if not ends or (topic_id and self._topic_ids.get(topic, "") not in ("", topic_id)):
             return bool(message.timestamp()[1] <= cut.at_ms)  # The topic is new, or a copy.
         return bool(partition < len(ends) and offset < ends[partition])
+
+    @cached_property
+    def outputs(self) -> dict[str, list[Node]]:
+        """See `key_lineage.stream_outputs`."""
+        return lineage.stream_outputs(self._topology)
 
     @cached_property
     def _stores(self) -> dict[StoreNode, set[str]]:

@@ -377,18 +377,17 @@ def test_a_version_that_is_not_live_is_not_reset(live, has_run, is_refused):
         reset.plan_reset(facts)
 
 
-def test_a_reset_routes_an_input_that_has_grown_and_warns_of_forgotten_keys():
+def test_a_reset_routes_an_input_that_has_grown_and_counts_forgotten_keys():
     admin = Bench()
     admin.run(built(lambda app, x: (x.count(name="seen"), app.topic("other", value=int).to("out"))))
     facts, plan = resetting(admin).plan
-    assert (plan.placement, reset.erasure_warning(facts)) == (None, "")
+    assert (plan.placement, facts.erased_count) == (None, 0)
     placed = replace(facts, placement=Placement(2, 4, ("other",), ("in",)))
     assert reset.plan_reset(placed).placement == Placement(3, 4, ("other",))
     admin.add_partitions("in", 3)
     ErasureLog(admin, "app").append(Erasure(b"k"), Erasure(b"k"))
     facts, _ = (command := resetting(admin)).plan
-    assert "1 forgotten key " in reset.erasure_warning(facts)
-    assert reset.erasure_warning(replace(facts, begin=Position(Anchor.END))) == ""
+    assert facts.erased_count == 1
     run_command(command)
     assert PlacementLog(admin, "app").read().placement == Placement(1, 3, ("other",))
 

@@ -11,7 +11,6 @@ from flowlog.streams.control.commands.repartition.repartition_plan import (
     order_warnings,
     plan_repartition,
 )
-from flowlog.streams.control.commands.reset import erasure_warning, survey_reset
 from flowlog.streams.topology.graph.names import application_id, changelog_topic
 from tests.io.test_connectors import ListSink
 from tests.streams.simulation.test_changes import actions, plan_of, shop
@@ -232,14 +231,6 @@ def test_an_output_topic_that_has_missed_a_delete_is_refused(without, back):
         t._worker.admin.delete_topic(caught.value.try_command.split()[-1])
         t.deploy(copying(back))
         assert {one.key for one in t.read("out")} == {"b"}
-
-
-def test_the_plan_of_a_reset_names_forgotten_keys():
-    with shop().test() as t:
-        t.send("in", 1, key="a")
-        assert not erasure_warning(survey_reset(t._worker.admin, "shop"))
-        t.forget("a")
-        assert "1 forgotten key" in erasure_warning(survey_reset(t._worker.admin, "shop"))
 
 
 def test_the_plan_of_a_repartitioning_says_where_order_depends_on_producers():

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
-from flowlog.base.text_values import plural
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupMember
 from flowlog.client.offsets import OffsetRange, Partition
@@ -319,16 +318,6 @@ def _refuse_scattered_events(inventory: Inventory, topic: str, old_count: int) -
             hint="move the state first; APP is the app's code",
             try_command=f"flowlog app repartition APP {-(-count // old_count) * old_count}",
         )
-
-
-def erasure_warning(facts: ResetFacts) -> str:
-    """What the user must confirm if the app has forgotten keys; otherwise ""."""
-    if not facts.erased_count or facts.begin.anchor is Anchor.END:
-        return ""
-    return (
-        f"streams without state write the old records of {plural(facts.erased_count, 'forgotten key')}"
-        " to their output topics again"
-    )
 
 
 def connector_notes(plan: ResetPlan, topics: Collection[str]) -> Iterator[str]:

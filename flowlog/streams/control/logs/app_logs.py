@@ -7,12 +7,16 @@ describes what the stored state depends on in the app's code.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any, Self
 
 import msgspec
 
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.records import ReceivedRecord
 from flowlog.streams.formats import FORMAT, LOG_FORMAT
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.dead_letters import Entry, ReplayLog
+from flowlog.streams.stored.moved_records import as_first_written
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.graph.names import definition_topic, replay_topic
 from flowlog.streams.topology.identity.definition import Definition, Staleness
@@ -49,7 +53,7 @@ class VersionLog(ControlLog[Versions]):
 class LetterLog(ControlLog[Entry]):
     """The log of what was done with an app's dead letters.
 
-    `dead_letters` says what its entries mean.
+    `dead_letters` says what its entries mean. An erasure may copy all of them to the end, and trim it.
     """
 
     def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
@@ -63,6 +67,22 @@ class LetterLog(ControlLog[Entry]):
 
     def forget(self) -> None:
         self.replays = ReplayLog()
+
+    def on_trimmed(self, part: Partition, offsets: OffsetRange) -> None:
+        """Begin again with the copies. A new `replays` tells readers that it is incomplete."""
+        if offsets.end > self.next_offset:  # Otherwise `read` has overtaken `poll`.
+            self.forget()
+
+    def offset_of(self, message: Any) -> int:
+        return as_first_written(ReceivedRecord.of(message)).offset
+
+    def read(self) -> Self:
+        """After a trim it reads on, because the copies may lie beyond the end that it knew."""
+        while True:
+            replays = self.replays
+            super().read()
+            if self.replays is replays:
+                return self
 
 
 class DefinitionLog(ControlLog[Definition]):

@@ -77,6 +77,14 @@ class ControlLog[E]:
         """Called when the topic has been deleted or replaced."""
         self.entries = []
 
+    def on_trimmed(self, part: Partition, offsets: OffsetRange) -> None:
+        """Called when entries were deleted before they were read."""
+        log.warning("the entries of %s before offset %d were deleted", part.topic, offsets.end)
+
+    def offset_of(self, message: Any) -> int:
+        """The offset that `take` gets with the message's entry."""
+        return int(message.offset())
+
     def read(self) -> Self:
         """Read up to the end, or to the first open transaction."""
         on_new_topic(self._admin, self._read)
@@ -162,7 +170,7 @@ class ControlLog[E]:
 
     def _open(self, end_offset: int, patience_s: float | None) -> BoundedReader:
         ranges = {self.part: OffsetRange(self.next_offset, end_offset)}
-        return BoundedReader(self._admin, ranges, patience_s=patience_s, on_deleted=_warn_of_loss)
+        return BoundedReader(self._admin, ranges, patience_s=patience_s, on_deleted=self.on_trimmed)
 
     def take_messages(self, messages: Iterable[Any]) -> None:
         """Decode the entries, and move `next_offset`."""
@@ -173,7 +181,8 @@ class ControlLog[E]:
             check_format(header.decode(errors="replace"), f"topic {self.part.topic}", FORMAT)
             self.format = max(self.format, int(header))
             try:
-                self.take(offset, self._codec.decode(message.value() or b"", type=self._kind))
+                entry = self._codec.decode(message.value() or b"", type=self._kind)
+                self.take(self.offset_of(message), entry)
             except msgspec.DecodeError as error:
                 log.warning("ignored offset %d of %s: %s", offset, self.part.topic, error)
             self.next_offset = offset + 1
@@ -186,7 +195,3 @@ class ControlLog[E]:
                 self._create(-1)
             elif error.code != "TOPIC_ALREADY_EXISTS":
                 raise
-
-
-def _warn_of_loss(part: Partition, offsets: OffsetRange) -> None:
-    log.warning("the entries of %s before offset %d were deleted", part.topic, offsets.end)

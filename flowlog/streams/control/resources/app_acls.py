@@ -24,6 +24,7 @@ def app_acls(
     topics: Iterable[str] = (),
     read_prefixes: Iterable[str] = (),
     existing_topics: Container[str] = (),
+    rewritten: Container[str] = (),
 ) -> list[Acl]:
     """The entries for every version of the app of this name.
 
@@ -31,6 +32,7 @@ def app_acls(
         topics: those that the app names. Any of them may be the target of `ctx.send`.
         read_prefixes: the starts of the names of topics that it reads through patterns.
         existing_topics: the app need not create these.
+        rewritten: the topics from which `flowlog app forget` removes records.
     """
     own = f"{app}-", f"{app}."
     grants = [
@@ -43,7 +45,8 @@ def app_acls(
     for topic in topics:
         if not topic.startswith(own):
             creating = () if topic in existing_topics else (Operation.CREATE,)
-            operations = *reading, Operation.WRITE, *creating
+            trimming = (Operation.DELETE, Operation.ALTER_CONFIGS) if topic in rewritten else ()
+            operations = *reading, Operation.WRITE, *creating, *trimming
             grants += (
                 (Resource.TOPIC, topic, Pattern.LITERAL, operation) for operation in operations
             )
@@ -101,6 +104,13 @@ def _reader_acls(
 
 def named_topics(topology: Topology) -> set[str]:
     return {topic.name for topic in topology.external_topics} | topology.dead_letter_topics
+
+
+def rewritten_topics(topology: Topology) -> set[str]:
+    """Those that have only dead letters or late records."""
+    from flowlog.streams.topology.upkeep.key_lineage import late_writers, topics_in_use
+
+    return {*topology.dead_letter_topics, *late_writers(topology)} - topics_in_use(topology)
 
 
 def covering_prefix(regex: re.Pattern[str]) -> str | None:

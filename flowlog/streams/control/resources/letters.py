@@ -11,12 +11,13 @@ from typing import Final, Literal
 
 from msgspec import UNSET
 
-from flowlog.client.bounded import read_records, stable_ranges
+from flowlog.client.bounded import BoundedReader, stable_ranges
 from flowlog.client.errors import topic_not_found
 from flowlog.client.offsets import (
     OffsetRange,
     Partition,
 )
+from flowlog.client.records import ReceivedRecord
 from flowlog.streams.control.logs.app_logs import LetterLog
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators.event_sourcing.command_records import VERSION
@@ -78,7 +79,15 @@ class AppLetters:
                 part: OffsetRange(offsets.start, min(offsets.end, offsets.start + offsets_max))
                 for part, offsets in ranges.items()
             }
-        return letters_of(self.app, read_records(self._admin, ranges), self._log.replays)
+        trimmed: list[Partition] = []
+        reader = BoundedReader(self._admin, ranges, on_deleted=lambda part, _: trimmed.append(part))
+        letters = letters_of(self.app, map(ReceivedRecord.of, reader), self._log.replays)
+        # An erasure may have moved letters beyond these ranges.
+        return self.read(waits=waits, offsets_max=offsets_max) if trimmed else letters
+
+    def waiting(self) -> list[Letter]:
+        """The letters whose replays waited at the last `read`, even if their topic has lost them."""
+        return [letter for _, letter in self._log.replays.waiting.values()]
 
     def of_version(self, app: str, *, waits: bool = True) -> list[Letter]:
         """All letters that a version has written or taken over, with their inputs in that version.
@@ -161,33 +170,51 @@ def open_letters(admin: Admin, app: str, topology: Topology | None) -> list[Lett
     return [letter for letter in AppLetters(admin, app, topology).read() if not letter.is_settled]
 
 
-def drop_erased_letters(admin: Admin, topology: Topology, request: Erasure, *, waits: bool) -> int:
-    """Drop the open letters of an erased key; return how many. `waits`: see `AppLetters.read`."""
-    erased = ErasedKeys(topology, {})
-    store = AppLetters(admin, topology.app, topology)
-    erased.add(request)
-    steps = {
-        (step.name, step.replay_role): step
-        for step in all_steps(topology)
-        if not step.written_topic
-    }
+class ErasedLetters:
+    """Tells which letters belong to erased keys."""
 
-    def is_erased(letter: Letter) -> bool:
+    def __init__(self, topology: Topology, erased: ErasedKeys) -> None:
+        self._erased = erased
+        self._app = name_and_version(topology.app).name
+        self._steps = {
+            (step.name, step.replay_role): step
+            for step in all_steps(topology)
+            if not step.written_topic
+        }
+
+    def erasure_of(self, letter: Letter) -> int:
+        """The number of the last erasure of the letter's key, or 0."""
         if letter.sink_record and letter.value is None and not letter.field("omitted"):
-            return False  # The target still needs this delete.
+            return 0  # The target still needs this delete.
+        if name_and_version(letter.app or self._app).name != self._app:
+            return 0
         step_input = letter.input
         message = letter.origin and LetterMessage(letter, letter.origin)
         key = letter.key if step_input is None or step_input.key is UNSET else step_input.key
-        step = steps.get((letter.exact_step, step_input.role)) if step_input else None
-        return (
-            erased.erasure_of_letter(step, key, message, step_input.row_keys if step_input else ())
-            > 0
-        )
+        step = self._steps.get((letter.exact_step, step_input.role)) if step_input else None
+        row_keys = step_input.row_keys if step_input else ()
+        return self._erased.erasure_of_letter(step, key, message, row_keys)
 
-    letters = [
-        letter for letter in store.read(waits=waits) if not letter.is_settled and is_erased(letter)
-    ]
-    store.ask(letters, "dropped", ERASED)
+    def is_old(self, letter: Letter) -> bool:
+        """Whether its key was erased, and its record is not known to be newer than that."""
+        number = self.erasure_of(letter)
+        if not number or letter.note == ERASED or letter.origin is None:
+            return number > 0
+        return self._erased.erasure_epoch_of(LetterMessage(letter, letter.origin)) < number
+
+
+def drop_erased_letters(admin: Admin, topology: Topology, request: Erasure, *, waits: bool) -> int:
+    """Drop the open letters of an erased key; return how many. `waits`: see `AppLetters.read`."""
+    erased = ErasedKeys(topology, {})
+    erased.add(request)
+    erasure_of = ErasedLetters(topology, erased).erasure_of
+    store = AppLetters(admin, topology.app, topology)
+    letters = {
+        letter.identity: letter
+        for letter in (*store.read(waits=waits), *store.waiting())
+        if not letter.is_settled and erasure_of(letter)
+    }
+    store.ask(list(letters.values()), "dropped", ERASED)
     return len(letters)
 
 

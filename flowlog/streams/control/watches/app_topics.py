@@ -31,6 +31,7 @@ from flowlog.streams.control.creating import RECHECK_AFTER_S, wait_for_ids
 from flowlog.streams.control.logs.app_logs import read_definitions, record_definition
 from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.control.logs.type_log import publish_types
+from flowlog.streams.control.own_settings import limit_compaction_lag
 from flowlog.streams.control.startup.starting import check_start
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, Committed
@@ -96,6 +97,8 @@ class AppTopics:
         matched = {match.topic: match.topic_id for match in topology.matches if match is not None}
         names -= matched.keys()  # `MatchWatch` watches these.
         self.ids: Mapping[str, str] = wait_for_ids(admin, names) | matched
+        if any(position.erasure.number for position in inventory.positions.values()):
+            limit_compaction_lag(admin, topology)
         definition = next_definition(topology, inventory, self.ids)
         record_definition(admin, topology.app, definition, inventory.definitions)
         self.definition = definition

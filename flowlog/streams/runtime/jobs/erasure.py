@@ -20,6 +20,7 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.stored.erasures import Erasure, ErasureProgress
 from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.upkeep.key_lineage import late_writers
 
 from .erasing import RowSearch, drop_calls, erase_rows
 from .job import IsOver, Job, JobTools, Need, follow
@@ -178,7 +179,8 @@ class ErasureJob(Job[ErasureHold]):
             sinks = (
                 connector for connector in topics.topology.connectors if connector.kind == "sink"
             )
-            if written := admin.partitions({sink.topic.name for sink in sinks}):
+            late = late_writers(topics.topology)
+            if written := admin.partitions({*late, *(sink.topic.name for sink in sinks)}):
                 offsets = {**admin.end_offsets(written), **offsets}
             if request in self._log.read().unfinished:
                 self._log.finish(request, input_ends(admin, offsets))

@@ -104,7 +104,7 @@ class ReplayJob(Job[ReplayHold]):
         by_part = {}
         with self._lock:
             served = self._served_ticket
-            waiting = list(self._log.replays.waiting.items())
+            waiting = sorted(self._log.replays.waiting.items(), key=lambda item: item[1][0])
         for hold in holds:
             task = hold.task
             hold.due = []

@@ -138,10 +138,7 @@ class Outputs:
         exchanges = self.commit_batches.exchanges if self.commit_batches else ()
         for topic, rows in self._rows.items():
             if rows and topic not in exchanges:
-                self._filter(topic, rows)
-                signature = self._signatures.get(topic)
-                sent = rows if signature is None else SignedRows(rows, signature)
-                refused += [(topic, refusal) for refusal in self._send(sender, topic, sent)]
+                refused += [(topic, refusal) for refusal in self._send(sender, topic, rows)]
                 rows.clear()
                 self._quiet_since_s.pop(topic, None)
         for (topic, partition), changes in self._pinned.items():
@@ -180,12 +177,16 @@ class Outputs:
             self._quiet_since_s.pop(commit_batches.topic, None)
         return refused
 
-    def _send(self, sender: Sender, topic: str, rows: Sequence[OutRow]) -> Sequence[Refused]:
+    def _send(self, sender: Sender, topic: str, rows: list[OutRow]) -> Sequence[Refused]:
         if topic not in self._partitions:
-            return sender.send(topic, rows)
+            self._filter(topic, rows)
+            signature = self._signatures.get(topic)
+            return sender.send(topic, rows if signature is None else SignedRows(rows, signature))
         groups: dict[int, list[OutRow]] = {}
         for partition, row in zip(self._partitions.pop(topic), rows, strict=True):
             groups.setdefault(partition, []).append(row)
+        for group in groups.values():
+            self._filter(topic, group)
         return [
             refusal
             for partition, group in groups.items()

@@ -1,4 +1,4 @@
-"""After `flowlog app forget`, keeps a key's earlier records out of a task's stores and stream sinks.
+"""After `flowlog app forget`, keeps a key's earlier records out of a task's stores, sinks and outputs.
 
 A record's erasure epoch is the number of the last erasure before it.
 
@@ -11,12 +11,13 @@ epoch 0.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import cached_property
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.operators.rows import ROW_KEY, ROW_MESSAGE, ROW_TIMESTAMP
+from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.ports import (
     OUT_HEADERS,
     OUT_KEY,
@@ -26,10 +27,11 @@ from flowlog.streams.ports import (
     OutRow,
 )
 from flowlog.streams.runtime.results.outputs import SentBy
+from flowlog.streams.serdes.serde import Converted, Serde
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
-from flowlog.streams.topology.upkeep.key_lineage import rekeyed_for_sinks, stream_sinks
+from flowlog.streams.topology.upkeep.key_lineage import rekeyed_for_outputs, stream_sinks
 
 log: Final = logging.getLogger("flowlog.streams.erasure")
 
@@ -138,7 +140,10 @@ class OldRecords:
         ) < erased.erasure_of_letter(step, key, message)
 
     def before_send(self, topic: str, rows: list[OutRow]) -> None:
-        """Drop the old results among a sink's rows, or add erasure epochs to those of a repartition topic."""
+        """Drop the old results for a sink or an output, or add erasure epochs for a repartition topic."""
+        if self._erased.requests and topic in self._erased.outputs:
+            is_old_result = self._old_result_test(topic)
+            rows[:] = [row for row in rows if row[OUT_VALUE] is None or not is_old_result(row)]
         if keys := self._erased.by_sink_topic.get(topic):
             end = self._key_ends[topic]
             is_old = self._erased.is_old
@@ -169,6 +174,43 @@ class OldRecords:
             ]
         self._add_erasure_epochs(topic, rows)
 
+    def _old_result_test(self, topic: str) -> Callable[[OutRow], bool]:
+        """A result is old by its own key, or by that of the record that it comes from.
+
+        In a topic that the app reads again only its own key counts, so that tables with other keys get it.
+        """
+        erased = self._erased
+        keys = erased.by_output.get(topic, {})
+        writers = erased.outputs[topic]
+        key_end = (-writers[0].window_bytes or None) if writers else None
+        serde = self._key_serdes[topic]
+        to_plain = serde.to_plain if keys and isinstance(serde, Converted) else None
+        is_read_again = topic in self._read_topics
+
+        def is_old_result(row: OutRow) -> bool:
+            key = row[OUT_KEY]
+            cause = row[OUT_MESSAGE]
+            if type(cause) is SentBy:
+                cause = cause.message
+            elif key and (known := keys.get((to_plain(key) if to_plain else key)[:key_end])):
+                return erased.is_old(known, cause, row[OUT_TIMESTAMP])
+            message = None if is_read_again else source_message(cause)
+            return (
+                message is not None
+                and message.key() in erased.by_key
+                and self.is_old_failure(None, None, message)
+            )
+
+        return is_old_result
+
+    @cached_property
+    def _key_serdes(self) -> dict[str, Serde[Any]]:
+        return {topic.name: topic.key_serde_or_text for topic in self._topology.external_topics}
+
+    @cached_property
+    def _read_topics(self) -> set[str]:
+        return set(self._topology.source_topics())
+
     @cached_property
     def _aggregates(self) -> dict[str, str]:
         """By the topic of its commands, each aggregate's name."""
@@ -185,7 +227,7 @@ class OldRecords:
 
     @cached_property
     def _rekeyed(self) -> set[str]:
-        return rekeyed_for_sinks(self._topology)
+        return rekeyed_for_outputs(self._topology)
 
     def _add_erasure_epochs(self, topic: str, rows: list[OutRow]) -> None:
         if not self._erased.cuts or (writer := self._writers.get(topic)) is None:

@@ -144,6 +144,11 @@ def dlq_topic(app: str) -> str:
     return f"{name_and_version(app).name}-dlq"
 
 
+def forget_group(app: str) -> str:
+    """The name under which `flowlog app forget` makes its transactions, in all versions of the app."""
+    return f"{name_and_version(app).name}.flowlog-forget"
+
+
 def replay_topic(app: str) -> str:
     """The log of what was done with an app's dead letters, shared by all of its versions."""
     return f"{dlq_topic(app)}-replays"

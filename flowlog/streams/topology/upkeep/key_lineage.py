@@ -16,6 +16,7 @@ from flowlog.streams.topology.graph.nodes import (
 )
 from flowlog.streams.topology.graph.nodes.sources import source_topics
 from flowlog.streams.topology.graph.sends import sent_topics
+from flowlog.streams.topology.identity.definition import output_topics
 from flowlog.streams.topology.topology import Topology, all_steps
 
 
@@ -84,11 +85,48 @@ def origins_of_sink(sink: DeclaredSink) -> set[str]:
     return origins_of(sink.node) if sink.node else {sink.topic.name}
 
 
-def rekeyed_for_sinks(topology: Topology) -> set[str]:
-    """The names of the steps whose results get other keys on their way to a stream's sink."""
-    steps = {
-        step for sink in stream_sinks(topology) if sink.node for step in steps_before(sink.node)
+def late_writers(topology: Topology) -> dict[str, list[Node]]:
+    """By `late=` topic, the steps whose late records go there."""
+    writers: dict[str, list[Node]] = {}
+    for step in all_steps(topology):
+        if step.late_topic:
+            writers.setdefault(step.late_topic.name, []).append(step)
+    return writers
+
+
+def topics_in_use(topology: Topology) -> set[str]:
+    """The topics that the app reads, or writes results to."""
+    steps = *all_steps(topology), *topology.global_tables
+    topics = [topic for step in steps for topic in (step.read_topic, step.written_topic) if topic]
+    topics += (connector.topic for connector in topology.connectors)
+    return {topic.name for topic in topics}
+
+
+def stream_outputs(topology: Topology) -> dict[str, list[Node]]:
+    """The declared topics that may get the records of streams, each with the steps known to write it.
+
+    Tables' outputs, dead letters, and the topics of aggregates and connectors are not among them.
+    """
+    others = {
+        *topology.dead_letter_topics,
+        *topology.topics_of_any_time(),
+        *(name for topics in topology.aggregate_topics() for name in topics),
+        *(name for _, table in topology.stores() for name in output_topics(table)),
     }
+    late = late_writers(topology)
+    names = (topic.name for topic in topology.external_topics)
+    writers = {name: late.get(name, []) for name in names if name not in others}
+    for step in all_steps(topology):
+        if step.written_topic and step.written_topic.name in writers:
+            writers[step.written_topic.name].append(step)
+    return writers
+
+
+def rekeyed_for_outputs(topology: Topology) -> set[str]:
+    """The names of the steps whose results get other keys on their way to a stream's sink or topic."""
+    writers = [sink.node for sink in stream_sinks(topology) if sink.node]
+    writers += (step for steps in stream_outputs(topology).values() for step in steps)
+    steps = {step for writer in writers for step in steps_before(writer)}
     return {earlier.name for step in steps if _sets_keys(step) for earlier in steps_before(step)}
 
 

@@ -42,9 +42,7 @@ class BatchTransaction:
             _finish(lambda end: producer.wait(lambda: producer.size_bytes < _QUEUE_BYTES, end))
 
     def commit(self, offsets: Mapping[Partition, tuple[int, str]]) -> None:
-        for batches in self._topics.values():
-            batches.hand_over()
-        _finish(self._producer.flush)
+        self._flush()
         if entries := [
             OffsetEntry(part.topic, part.number, *commit, -1) for part, commit in offsets.items()
         ]:
@@ -52,6 +50,16 @@ class BatchTransaction:
                 lambda end: self._producer.send_offsets(entries, (self._group, "", -1, None), end)
             )
         _finish(self._producer.commit)
+
+    def abort(self) -> None:
+        self._flush()
+        self._producer.reset()
+        _finish(self._producer.initialize)
+
+    def _flush(self) -> None:
+        for batches in self._topics.values():
+            batches.hand_over()
+        _finish(self._producer.flush)
 
     def _batches(self, part: Partition) -> TopicBatches:
         producer = self._producer

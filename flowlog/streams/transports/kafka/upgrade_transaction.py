@@ -56,6 +56,10 @@ class Transaction:
         self._producer.commit_transaction(CALL_S)
         self._producer.begin_transaction()
 
+    def abort(self) -> None:
+        self._producer.flush(CALL_S)
+        self._producer.abort_transaction(CALL_S)
+
 
 @contextmanager
 def transaction(cluster: Cluster, app: str) -> Iterator[Transaction]:

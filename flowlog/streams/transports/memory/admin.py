@@ -259,6 +259,9 @@ class _HeldTransaction:
         entries = [Committed(part.topic, part.number, *commit) for part, commit in offsets.items()]
         with self._change() as cluster:
             for part, row in self._rows:
-                cluster.write(part.topic, row, part.number)
+                cluster.write(part.topic, row, part.number, writer=self._group)
             cluster.commit_offsets(self._group, entries)
+        self._rows = []
+
+    def abort(self) -> None:
         self._rows = []

@@ -6,11 +6,13 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from flowlog.client.errors import ClientError, is_transient
 from flowlog.streams.control.commands.driver import PlannedCommand
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.logs.erasure_log import ErasureLog, input_ends, partitions_behind
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.logs.stored_views import with_stored_plans
+from flowlog.streams.control.own_settings import limit_compaction_lag
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
 from flowlog.streams.control.resources.letters import drop_erased_letters
 from flowlog.streams.control.waiting import Pause, Report, wait_for_workers
@@ -22,9 +24,11 @@ from flowlog.streams.topology.graph.names import DEFINITION_SUFFIX, name_and_ver
 from flowlog.streams.topology.graph.wiring import Erasable
 from flowlog.streams.topology.passes.patterns import pattern_of
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.key_lineage import late_writers
 
 from .forget_plan import ForgetPlan
-from .forget_remains import list_remains
+from .forget_records import make_compactable, remove_erased_records
+from .forget_remains import affected_changelogs, list_remains
 from .prevented_calls import list_prevented_calls
 
 
@@ -33,8 +37,8 @@ def prepare_forget(
 ) -> PlannedCommand[ForgetPlan, int]:
     """Plan an erasure.
 
-    Applying it waits until all tasks have committed their deletes, and returns the number of
-    letters that it dropped.
+    Applying it waits until all tasks have committed their deletes, removes the key's letters and late
+    records, and returns the number of letters that it dropped.
     """
     topology = with_stored_plans(admin, topology)
 
@@ -46,13 +50,21 @@ def prepare_forget(
             for connector in topology.connectors
             if connector.kind == "source"
         ]
-        ends = admin.end_offsets(admin.partitions([*_inputs(admin, topology), *positions]))
+        topics = {*_inputs(admin, topology), *positions, *late_writers(topology)}
+        limit_compaction_lag(admin, topology)
+        ends = admin.end_offsets(admin.partitions(topics))
         request = replace(request, ends=input_ends(admin, ends), number=admin.clock.now_ms())
         log.append(request)
         dropped_count = drop_erased_letters(admin, topology, request, waits=False)
+        if not admin.members(topology.app):  # The user may not wait for the next worker.
+            _remove_unless_blocked(admin, topology)
         wait_for_workers(lambda: _waits_for(admin, topology, log, request), pause, report)
         # Records may have failed before their tasks had read the request.
-        return dropped_count + drop_erased_letters(admin, topology, request, waits=True)
+        dropped_count += drop_erased_letters(admin, topology, request, waits=True)
+        remove_erased_records(admin, topology)
+        compacted = [*affected_changelogs(topology, request), *request.secrets.values()]
+        make_compactable(admin, topology.app, compacted)
+        return dropped_count
 
     return PlannedCommand(survey_forget(admin, topology, plan), apply)
 
@@ -77,6 +89,15 @@ def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetP
     )
     calls = list_prevented_calls(admin, placed, request, inventory)
     return ForgetPlan(request, (*plan.steps, *calls, *remains))
+
+
+def _remove_unless_blocked(admin: Admin, topology: Topology) -> None:
+    """A dead worker's open transaction may hide records until the next worker ends it."""
+    try:
+        remove_erased_records(admin, topology)
+    except ClientError as error:
+        if not is_transient(error):
+            raise
 
 
 def _waits_for(admin: Admin, topology: Topology, log: ErasureLog, request: Erasure) -> str:

@@ -9,7 +9,7 @@ from typing import Final, Literal, NamedTuple
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
-from flowlog.streams.stored.erased_keys import key_in_sink
+from flowlog.streams.stored.erased_keys import key_in_sink, key_in_topic
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
@@ -101,7 +101,14 @@ def plan_forget(
     )
     rewritten = lineage.rewritten_topics(topology)
     steps = [_step(node, request, rewritten) for node in stores if _is_shown(node)]
-    return ForgetPlan(request, (*steps, *(_sink_step(sink, request, rewritten) for sink in sinks)))
+    steps += (_sink_step(sink, request, rewritten) for sink in sinks)
+    outputs = lineage.stream_outputs(topology).items()
+    steps += (
+        _output_step(topic, writers, request)
+        for topic, writers in outputs
+        if any(step.written_topic for step in writers)
+    )
+    return ForgetPlan(request, tuple(steps))
 
 
 def _is_shown(node: StoreNode) -> bool:
@@ -201,6 +208,15 @@ def _sink_step(sink: DeclaredSink, request: Erasure, rewritten: Collection[str])
     if sink.node and not lineage.is_traceable(sink.node, request.tables, rewritten):
         detail += _BY_TIME
     return ForgetStep("skip", "sink", sink.name, detail)
+
+
+def _output_step(topic: str, writers: Collection[Node], request: Erasure) -> ForgetStep:
+    origins = {origin for step in writers for origin in lineage.origins_of(step)}
+    detail = f"keys of {', '.join(sorted(origins))}"
+    if topic in request.spared or key_in_topic(writers, request) is None:
+        return ForgetStep("keep", "output", topic, f"{detail}; a reset writes their results again")
+    detail += "; it gets no more results of the key's old records, also after a reset"
+    return ForgetStep("skip", "output", topic, detail)
 
 
 def is_affected(node: StoreNode, erased: Mapping[str, bytes]) -> bool:

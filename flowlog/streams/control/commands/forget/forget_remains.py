@@ -8,26 +8,28 @@ from contextlib import closing
 from typing import Final
 
 from flowlog.client.bounded import BoundedReader, skip_deleted, stable_ranges
+from flowlog.streams.control.own_settings import MAX_LAG, wanted_compaction_lag
 from flowlog.streams.durations import to_text
 from flowlog.streams.operators.event_sourcing.sealed_events import ERASURE_EPOCH
 from flowlog.streams.ports import Admin
 from flowlog.streams.state.layout import Retention
+from flowlog.streams.stored.erased_keys import key_in_topic
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.graph.connectors import DeclaredSink
-from flowlog.streams.topology.graph.names import (
-    calls_topic,
-    erasure_topic,
-    failure_topic,
-    replay_topic,
-)
+from flowlog.streams.topology.graph.names import calls_topic, erasure_topic
 from flowlog.streams.topology.identity.definition import output_topics
 from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.key_lineage import steps_before
+from flowlog.streams.topology.upkeep.key_lineage import late_writers, steps_before
 
 from .forget_plan import ForgetStep, is_affected
+from .forget_records import rewritable_topics
 
 _UNLIMITED_MS: Final = 2**62
+_WEEK_MS: Final = 7 * 86_400_000
+_REWRITTEN: Final = (
+    "until this command ends; where a partition has the key, its other records are written again"
+)
 _BY_HAND: Final = "until you delete them there"
 
 
@@ -67,7 +69,7 @@ def kept_until(settings: Mapping[str, str], *, has_delete: bool) -> str:
     if "compact" in policy and not has_delete:
         limits.append("until you write a delete for the key, and the topic is compacted")
     elif "compact" in policy:
-        lag_ms = int(settings.get("max.compaction.lag.ms", _UNLIMITED_MS))
+        lag_ms = int(settings.get(MAX_LAG, _UNLIMITED_MS))
         due = (
             f"due within {to_text(lag_ms)}"
             if lag_ms < _UNLIMITED_MS
@@ -77,9 +79,8 @@ def kept_until(settings: Mapping[str, str], *, has_delete: bool) -> str:
     return ", or ".join(limits) or "without a time limit"
 
 
-def _topics(
-    admin: Admin, topology: Topology, request: Erasure, inputs: Collection[str]
-) -> Iterator[tuple[str, str, str]]:
+def affected_changelogs(topology: Topology, request: Erasure) -> list[str]:
+    """The changelogs that may have the key's values."""
     affected = [node for _, node in topology.stores() if is_affected(node, request.tables)]
     changelogs = [
         topology.changelog_of(store) for node in affected for store in (node, *node.side_stores)
@@ -93,17 +94,29 @@ def _topics(
             for earlier in steps_before(step)
         )
     )
-    changelogs.append(calls_topic(topology.app))
+    return [*changelogs, calls_topic(topology.app)]
+
+
+def _topics(
+    admin: Admin, topology: Topology, request: Erasure, inputs: Collection[str]
+) -> Iterator[tuple[str, str, str]]:
+    affected = [node for _, node in topology.stores() if is_affected(node, request.tables)]
+    changelogs = affected_changelogs(topology, request)
     outputs = [topic for node in affected for topic in output_topics(node)]
     deleted = {*changelogs, *outputs, *request.secrets.values()}
-    letters = *topology.dead_letter_topics, replay_topic(topology.app), failure_topic(topology.app)
+    obstacles = rewritable_topics(admin, topology)
+    late = late_writers(topology)
+    for topic in obstacles.keys() & late.keys():
+        if key_in_topic(late[topic], request) is None:
+            obstacles[topic] = "it has the late records of steps with other keys"
     sinks = [connector for connector in topology.connectors if isinstance(connector, DeclaredSink)]
     kinds = dict.fromkeys(inputs, "input")
     kinds |= {topic.name: "topic" for topic in topology.external_topics if topic.name not in kinds}
     kinds |= {table.topic.name: "global table" for table in topology.global_tables}
     kinds |= {sink.topic.name: "sink topic" for sink in sinks if sink.owns_topic}
     kinds |= dict.fromkeys(request.secrets.values(), "secrets")
-    kinds |= dict.fromkeys(changelogs, "changelog") | dict.fromkeys(sorted(letters), "dead letters")
+    kinds |= dict.fromkeys(changelogs, "changelog")
+    kinds |= {topic: "late records" if topic in late else "dead letters" for topic in obstacles}
     events = {node.events.topic for node in affected if node.events}
     existing = admin.partition_counts()
     for topic, kind in kinds.items():
@@ -119,8 +132,18 @@ def _topics(
         elif kind == "sink topic":
             sink = next(sink for sink in sinks if sink.topic.name == topic)
             yield kind, topic, _kept_results(sink, request)
+        elif obstacles.get(topic) == "":
+            yield kind, topic, _REWRITTEN
         elif topic in existing:
-            yield kind, topic, kept_until(admin.topic_settings(topic), has_delete=topic in deleted)
+            settings = dict(admin.topic_settings(topic))
+            if kind == "changelog":
+                settings |= wanted_compaction_lag(admin, topic)
+            detail = kept_until(settings, has_delete=topic in deleted)
+            if topic in obstacles:
+                detail += f"; forget leaves the topic as it is, because {obstacles[topic]}"
+            elif kind == "changelog" and int(settings.get(MAX_LAG) or _UNLIMITED_MS) > _WEEK_MS:
+                detail += "; forget leaves the compaction lags that you have set"
+            yield kind, topic, detail
     for node in affected:
         if isinstance(node.layout.main.expiry, Retention):
             yield from (

@@ -31,6 +31,7 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import switch_blocked
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.failures import record_of
+from flowlog.streams.stored.moved_records import each_once
 from flowlog.streams.stored.versions import FailedStep, Versions
 from flowlog.streams.topology.graph.names import application_id, failure_topic, name_and_version
 from flowlog.streams.topology.graph.nodes import Node
@@ -327,7 +328,7 @@ def _read(admin: Admin, topic: str, start: int = 0) -> Iterator[Letter]:
         part: OffsetRange(max(start, offsets.start), offsets.end)
         for part, offsets in _ranges(admin, topic).items()
     }
-    return (Letter("", record) for record in read_records(admin, ranges))
+    return (Letter("", record) for record in each_once(read_records(admin, ranges)))
 
 
 def _append(admin: Admin, topic: str, letters: Iterator[Letter]) -> None:

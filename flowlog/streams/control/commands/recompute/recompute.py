@@ -21,6 +21,7 @@ from flowlog.base.version import __version__
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.clearing import ClearableSink, TargetFacts
 from flowlog.streams.control.checks.stale_tables import OTHER_DEPENDENCIES
+from flowlog.streams.control.commands.forget.rewriting import writers_of
 from flowlog.streams.control.commands.reset import (
     ResetFacts,
     ResetPlan,
@@ -433,7 +434,7 @@ class Recompute:
         kept = find_kept(admin, topology, self._unchanged(), changed, edit.record.kept)
         own = {topology.app, self._live, *(source.group for source in sources)}
         deleted = {*rewritten_topics(topology), *rereads} - {*(kept.topics if kept else ())}
-        shared = {topic for topic in deleted if admin.writers(topic) - own}
+        shared = {topic for topic in deleted if writers_of(admin, topology.app, topic) - own}
         return RecomputeFacts(edit, reset, held, rereads, shared, kept, self._is_run)
 
     def _is_stale(self, source: DeclaredSource, held: InputFacts, reset: ResetFacts) -> bool:

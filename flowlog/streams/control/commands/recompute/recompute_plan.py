@@ -14,7 +14,7 @@ from flowlog.base.text_values import listed, plural
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.clearing import ClearableSink, TargetFacts
 from flowlog.streams.control.checks.state_changes import event_problems
-from flowlog.streams.control.commands.reset import ResetFacts, erasure_warning
+from flowlog.streams.control.commands.reset import ResetFacts
 from flowlog.streams.control.planning.change_plan import ChangePlan
 from flowlog.streams.control.planning.rebuild_input import InputFacts, gaps_in
 from flowlog.streams.control.planning.repeated_calls import calls_after_reset
@@ -393,8 +393,6 @@ def _lost_state(facts: RecomputeFacts) -> Iterator[str]:
         yield f"lose the results of {listed(steps)} that depend on the wall clock"
     for problem in event_problems(topology, inventory.definition):
         yield f"delete all events of {listed(list(topology.aggregates()))}, because {problem}"
-    if warning := erasure_warning(facts.reset):
-        yield f"bring erased data back: {warning}"
 
 
 def _lost_outputs(facts: RecomputeFacts, cleared: Sequence[DeclaredSink]) -> Iterator[str]:
