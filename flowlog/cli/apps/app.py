@@ -282,8 +282,7 @@ def reset_command(
     in_sinks = " and their rows in sinks" if plan.cleared else ""
     effect = f"resetting {name} deletes its tables{in_sinks}, which are then recomputed"
     effect += f", and repeats the calls of {listed(calling)}" if calling else ""
-    warning = f"{effect}; {erased}" if erased else effect
-    if count := carry_out(reset, name, warning, yes=yes, dry_run=dry_run):
+    if count := carry_out(reset, name, effect, yes=yes, dry_run=dry_run):
         chosen.note(f"dropped {plural(count, 'dead letter')}: the app reads their records again")
     chosen.note(f"reset {name}; its next worker begins at {position}")
 

@@ -189,10 +189,12 @@ class OldRecords:
 
         def is_old_result(row: OutRow) -> bool:
             key = row[OUT_KEY]
+            if key and to_plain:
+                key = to_plain(key)
             cause = row[OUT_MESSAGE]
             if type(cause) is SentBy:
                 cause = cause.message
-            elif key and (known := keys.get((to_plain(key) if to_plain else key)[:key_end])):
+            elif key and (known := keys.get(key[:key_end])):
                 return erased.is_old(known, cause, row[OUT_TIMESTAMP])
             message = None if is_read_again else source_message(cause)
             return (

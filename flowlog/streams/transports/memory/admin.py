@@ -162,8 +162,10 @@ class MemoryAdmin(Admin):
                 cluster.write(topic, row, 0)
 
     def delete_records(self, before: Mapping[Partition, int]) -> None:
-        if self._cluster.trims:
-            for part, offset in before.items():
+        for part, offset in before.items():
+            if offset and (
+                self._cluster.trims or not part.topic.endswith(("-repartition", "-sink"))
+            ):
                 with self._change() as cluster:
                     log = cluster.log(part.topic, part.number)
                     log.start_offset = max(log.start_offset, min(offset, log.end_offset))

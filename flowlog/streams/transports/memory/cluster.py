@@ -76,7 +76,7 @@ class MemoryCluster:
         self.keeps_unread_records = True
         """Whether groups can hold topics, and retention counts from the write. False for Apache Kafka."""
         self.trims = False
-        """Whether it deletes records on request. Otherwise tests can read all that was written."""
+        """Whether it also trims repartition and sink topics. Otherwise tests can read all of those."""
         self.away_s = -inf
         """When its broker was last away."""
         self.replicas = Replicas(1, 1)
@@ -158,6 +158,8 @@ class MemoryCluster:
         if "compact" in settings.get("cleanup.policy", ""):
             end_offset = first_within(int(settings.get("min.compaction.lag.ms", 0)))
             deletes_before = first_within(int(settings.get("delete.retention.ms", DAY_MS)))
+            if lag_ms := settings.get("max.compaction.lag.ms"):
+                held_offset = max(held_offset, first_within(int(lag_ms)))
             log.compact(deletes_before, min(end_offset, held_offset))
         if (kept_ms := retention_ms(settings)) is not None:
             is_chosen = "retention.ms" in self.settings[log.topic]
