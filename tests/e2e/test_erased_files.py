@@ -3,9 +3,11 @@
 import runpy
 import subprocess
 import sys
+from base64 import urlsafe_b64decode
 from contextlib import closing, suppress
 from functools import partial
 from types import SimpleNamespace
+from uuid import UUID
 
 import pytest
 
@@ -63,10 +65,12 @@ def node(request, tmp_path):
         yield node
 
 
-def topics_with(folder, text):
+def topics_with(admin, folder, text):
+    """Kafka names a partition's folder after its topic, and flowlog after the topic's id."""
     found = set()
-    for topic in OWN:
-        for file in folder.rglob(f"{topic}-0/*"):
+    for topic, identity in admin.describe_topics(OWN).items():
+        topic_id = UUID(bytes=urlsafe_b64decode(f"{identity.topic_id}=="))
+        for file in *folder.glob(f"**/{topic}-0/*"), *folder.glob(f"**/{topic_id}-0/*"):
             with suppress(FileNotFoundError):
                 if text in file.read_bytes():
                     found.add(topic)
@@ -79,7 +83,7 @@ def test_the_brokers_files_lose_the_keys_values_and_keep_the_others(node, tmp_pa
     grant = "-b", node.bootstrap, "acl", "grant-app", str(file), "--user", "shop"
     subprocess.run([sys.executable, "-m", "flowlog", *grant], check=True, timeout=stretched(60))
     admin = admin_of(Cluster(ClientSettings(node.bootstrap, timeout_s=60)))
-    with_values = partial(topics_with, tmp_path / "broker")
+    with_values = partial(topics_with, admin, tmp_path / "broker")
     with (
         closing(WorkerProcess(str(file), node.login_address, tmp_path, "w", LOGIN)) as worker,
         shop.app.connect(node.login_address, settings=LOGIN) as client,

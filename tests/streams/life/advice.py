@@ -7,7 +7,7 @@ from itertools import pairwise
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.checks.offset_checks import missing_input
 from flowlog.streams.control.commands.reset import connector_notes, plan_reset, survey_reset
-from flowlog.streams.control.resources.letters import AppLetters
+from flowlog.streams.control.resources.letters import ERASED, AppLetters
 from flowlog.testing.workers import NotSettledError
 from tests.streams.life.model import BrokenRuleError
 from tests.streams.life.program import FOLDS, STREAM_SINKS
@@ -236,6 +236,9 @@ def repartition(life, words):
 def forget(life, words):
     life.finish(commands.forget(life.load(), words[2]), steps=4)
     life.model.forget(words[2])
+    for letter in AppLetters(life.simulation.admin, "shop", None).read():
+        if letter.note == ERASED or (letter.key == words[2].encode() and letter.value):
+            raise BrokenRuleError(2, "a letter has a forgotten record", letter.id)
 
 
 @command("sink resync")
