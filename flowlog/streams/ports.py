@@ -34,6 +34,8 @@ from flowlog.streams.topology.topology import Topology
 BATCH_RECORDS: Final = 1_000  # a worker that has so many to process has a backlog
 OFFSET_UNKNOWN: Final = -1001
 INTERRUPTED: Final = "UPGRADE_INTERRUPTED"
+EXPIRED_WRITER: Final = "?"
+"""In place of a writer whose transactional id the brokers have forgotten, as they do after a week."""
 
 OutRow = tuple[bytes | None, bytes | None, int, "Headers | None", Any]
 """Key, value, timestamp in ms, headers, and the message that it came from (None: a table's row; or
@@ -432,7 +434,7 @@ class Admin(LogAccess, Protocol):
     def writers(self, topic: str) -> set[str]:
         """Who wrote its records, by the `app` of `open_output`. It fetches all, but decodes none.
 
-        "" stands for unknown writers, such as those without transactions.
+        "" stands for writers without transactions; see also `EXPIRED_WRITER`.
         """
 
     def waited_s(self, part: Partition, offset: int) -> float | None:

@@ -14,10 +14,12 @@ from flowlog.client.transactions import Filters, TransactionAdmin
 from .compaction import fetch_batches
 
 
-def transactional_ids(cluster: Cluster, ranges: Mapping[Partition, OffsetRange]) -> set[str]:
+def transactional_ids(
+    cluster: Cluster, ranges: Mapping[Partition, OffsetRange], forgotten: str
+) -> set[str]:
     """The transactional ids of the records' producers.
 
-    It has "" for a producer that has none, or that the cluster has forgotten.
+    It has "" for a producer that has none, and `forgotten` for one whose id has expired.
     """
     producers = {
         producer_id
@@ -29,7 +31,8 @@ def transactional_ids(cluster: Cluster, ranges: Mapping[Partition, OffsetRange])
     ids: dict[int | None, str] = {
         listing.producer_id: listing.transactional_id for listing in listed
     }
-    return {ids.get(producer_id, "") for producer_id in producers}
+    ids[None] = ""
+    return {ids.get(producer_id, forgotten) for producer_id in producers}
 
 
 def _producers(cluster: Cluster, part: Partition, held: OffsetRange) -> set[int | None]:

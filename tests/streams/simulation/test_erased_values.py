@@ -13,6 +13,7 @@ from flowlog.client.records import ReceivedRecord
 from flowlog.streams.control.commands.forget import rewriting
 from flowlog.streams.control.logs.app_logs import LetterLog
 from flowlog.streams.control.resources.letters import AppLetters
+from flowlog.streams.ports import EXPIRED_WRITER
 from flowlog.streams.stored.dead_letters import Entry, ReplayLog
 from flowlog.streams.stored.moved_records import as_first_written, each_once, headers_of_copy
 from flowlog.streams.transports.memory.admin import MemoryAdmin
@@ -301,6 +302,7 @@ def keys_in(t, topic):
 def test_a_named_topic_that_only_the_app_writes_is_rewritten(topic):
     with late_and_failed(shop({"1"}, letters="errors")) as t:
         t._worker.admin.set_offsets("viewer", {Partition(topic, 0): 1}, {})
+        t._worker.cluster.log(topic, 0).writers.add(EXPIRED_WRITER)
         for _ in range(2):
             assert remains(t, topic).startswith("until this command ends")
         assert keys_in(t, topic) == [b"bob"]

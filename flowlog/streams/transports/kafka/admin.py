@@ -23,6 +23,7 @@ from flowlog.client.producing import RecordWriter
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.topics import NewTopic, TopicIdentity
 from flowlog.streams.ports import (
+    EXPIRED_WRITER,
     Admin,
     AdminTransaction,
     Broker,
@@ -146,7 +147,7 @@ class KafkaAdmin(ClusterLogs, Admin):
         from flowlog.client.reading.topic_writers import transactional_ids
 
         ranges = self.offset_ranges(self.partitions([topic]))
-        return set(map(owner_of, transactional_ids(self._cluster, ranges)))
+        return set(map(owner_of, transactional_ids(self._cluster, ranges, EXPIRED_WRITER)))
 
     def waited_s(self, part: Partition, offset: int) -> float | None:
         from flowlog.client.lag.unread import unread_records  # The protocol takes long to import.

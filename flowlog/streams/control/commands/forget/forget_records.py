@@ -20,7 +20,7 @@ from flowlog.streams.control.creating import RECHECK_AFTER_S, ids_of
 from flowlog.streams.control.logs.app_logs import LetterLog
 from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.control.resources.letters import ErasedLetters
-from flowlog.streams.ports import INTERRUPTED, Admin
+from flowlog.streams.ports import EXPIRED_WRITER, INTERRUPTED, Admin
 from flowlog.streams.stored.dead_letters import Entry, Letter
 from flowlog.streams.stored.erased_keys import ErasedKeys, key_in_topic
 from flowlog.streams.stored.erasures import Erasure
@@ -122,7 +122,7 @@ def _other_use(admin: Admin, topology: Topology, topic: str) -> str:
         letters = (Letter("", record) for record in records_of(admin, admin.partitions([topic])))
         writers = {letter.app or (name if letter.step else "") for letter in letters}
     else:
-        writers = writers_of(admin, name, topic)
+        writers = writers_of(admin, name, topic) - {EXPIRED_WRITER}  # as the app's earlier workers
     is_own = all(writer and name_and_version(writer).name == name for writer in writers)
     return "" if is_own else "it may have the records of other programs"
 
