@@ -133,6 +133,7 @@ def test_an_app_is_granted_what_its_code_names(acl, run, guarded, tmp_path):
     assert {row.removeprefix("Allow User:shop * ") for row in planned} == {
         *(f"{one} Topic Literal orders" for one in ("Read", "Write", "DescribeConfigs")),
         *(f"{one} Topic Literal failed" for one in ("Read", "Write", "DescribeConfigs", "Create")),
+        *(f"{one} Topic Literal failed" for one in ("Delete", "AlterConfigs")),
         *(f"{one} Topic Prefixed clicks-" for one in ("Read", "DescribeConfigs")),
         *(f"All {one} Prefixed shop{end}" for one in ("Topic", "TransactionalId") for end in "-."),
         "All Group Literal shop",

@@ -214,7 +214,7 @@ FIRST, SECOND = (INPUT_HEADER, PREFIX + "timestamp"), (INPUT_HEADER,)
         ("seen", FIRST, {}, ""),
         ("price", SECOND, {}, ""),
         ("taxed", SECOND, {}, ""),
-        ("taxed", FIRST, {}, "first format"),
+        ("taxed", FIRST, {}, "which form its key"),
         ("spent", SECOND, {}, "was not kept"),
         ("seen", (), {"step": "gone"}, "no step gone"),
         ("seen", SECOND, {"topic": "gone"}, "does not read gone-0"),

@@ -260,9 +260,10 @@ def test_an_erasure_drops_the_dead_letter_of_an_event_that_has_another_key_by_th
 
     app.stream(pooled, on_error=fl.dlq())(mail_later if is_async else mail)
     with closing(Shop(app)) as shop:
+        assert len(AppLetters(shop.admin, "shop", None).read()) == 1
         shop.run(commands.forget(app, key, ["sums"]))
-        [letter] = AppLetters(shop.admin, "shop", None).read()
-        assert letter.is_settled == (key == "ada")
+        states = [letter.state for letter in AppLetters(shop.admin, "shop", None).read()]
+        assert states == ([] if key == "ada" else ["open"])
 
 
 def test_the_letter_of_a_renamed_step_is_replayed_once_the_step_has_its_name_again():
