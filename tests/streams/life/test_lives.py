@@ -23,6 +23,7 @@ RARE_STORIES = {
     "erased while removed": ("counted", "", "remove_table forget revert_code"),
     "erased while its task was removed": ("totals-copy", "", "remove_table forget revert_code"),
     "repartitioned while removed": ("turnover", "", "remove_table repartition revert_code"),
+    "letters are erased": ("counted", "spent checked", "forget replay_letters forget reset"),
     "rollback to plain events": ("forward", "", "rebuild forget rollback"),
     "an event's letter outlives its command": ("turnover", "turnover", "expire_input reset"),
     "backfilled twice": ("", "", "backfill_table bring_table_back"),

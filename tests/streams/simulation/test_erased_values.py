@@ -125,6 +125,7 @@ def test_after_a_week_no_quiet_or_held_topic_has_the_keys_values(site):
     assert site.topics_with("Oak") == own - {"shop-dlq-replays"}
 
 
+@pytest.mark.thorough
 def test_other_keys_letters_keep_their_ids_and_states_and_are_replayed_once(site):
     store = site.letters()
     store.ask(store.read()[:1], "dropped")
@@ -138,6 +139,7 @@ def test_other_keys_letters_keep_their_ids_and_states_and_are_replayed_once(site
     assert site.homes() == {b"bob": ["Oak 0", "Oak 3", "Oak 2"]}
 
 
+@pytest.mark.thorough
 def test_a_replay_that_waits_during_the_rewrite_is_carried_out(site):
     site.simulation.stop_workers()
     site.replay(b"ada", b"bob")
@@ -151,6 +153,7 @@ def test_a_replay_that_waits_during_the_rewrite_is_carried_out(site):
     assert site.homes() == {b"bob": ["Oak 0", "Oak 3", "Oak 1", "Oak 2"]}
 
 
+@pytest.mark.thorough
 def test_a_copy_goes_from_the_replay_log_even_if_its_letter_has_expired(site):
     site.simulation.stop_workers()
     site.replay(b"ada")
@@ -160,6 +163,7 @@ def test_a_copy_goes_from_the_replay_log_even_if_its_letter_has_expired(site):
     assert "shop-dlq-replays" not in site.topics_with("Elm")
 
 
+@pytest.mark.thorough
 def test_the_keys_later_letters_and_late_records_outlast_the_next_erasure(site):
     site.forget()
     site.visit("ada", "Ash 1")
@@ -171,6 +175,7 @@ def test_the_keys_later_letters_and_late_records_outlast_the_next_erasure(site):
     assert site.topics_with("Oak") == {"shop-homes-changelog"}
 
 
+@pytest.mark.thorough
 def test_topics_without_the_key_are_not_rewritten(site):
     parts = site.admin.partitions(["shop-dlq", "late"])
     before = site.admin.offset_ranges(parts)
@@ -178,6 +183,7 @@ def test_topics_without_the_key_are_not_rewritten(site):
     assert site.admin.offset_ranges(parts) == before
 
 
+@pytest.mark.thorough
 def test_a_command_that_dies_before_the_trim_doubles_no_record(site, monkeypatch):
     def trim_or_die(admin, before):
         if any(offset and part.topic == "late" for part, offset in before.items()):
@@ -194,6 +200,7 @@ def test_a_command_that_dies_before_the_trim_doubles_no_record(site, monkeypatch
     assert site.cluster.settings["late"]["segment.ms"] == str(7 * DAY_MS)
 
 
+@pytest.mark.thorough
 def test_a_command_removes_a_key_that_it_has_copied_while_another_erased_it(site, monkeypatch):
     @contextmanager
     def transaction_after_other_command(admin, app):
@@ -231,6 +238,7 @@ def test_the_letters_that_a_rebuild_has_held_go_too_and_the_next_rebuild_passes(
     assert [one.key for one in site.letters().read() if not one.is_settled] == [b"bob"] * 2
 
 
+@pytest.mark.thorough
 def test_a_worker_limits_the_lag_of_an_app_that_has_had_an_erasure(site):
     settings = site.cluster.settings
     assert LAG not in settings["shop-homes-changelog"]
@@ -242,6 +250,7 @@ def test_a_worker_limits_the_lag_of_an_app_that_has_had_an_erasure(site):
     assert site.cluster.settings["shop-homes-changelog"][LAG] == str(5 * DAY_MS)
 
 
+@pytest.mark.thorough
 def test_a_reader_of_the_replay_log_that_the_trim_overtakes_ends_with_the_same_states(site):
     site.replay(b"bob")
     site.simulation.settle()
@@ -299,6 +308,7 @@ def keys_in(t, topic):
 
 
 @pytest.mark.parametrize("topic", ["late", "errors"])
+@pytest.mark.thorough
 def test_a_named_topic_that_only_the_app_writes_is_rewritten(topic):
     with late_and_failed(shop({"1"}, letters="errors")) as t:
         t._worker.admin.set_offsets("viewer", {Partition(topic, 0): 1}, {})
@@ -310,6 +320,7 @@ def test_a_named_topic_that_only_the_app_writes_is_rewritten(topic):
 
 @pytest.mark.parametrize("topic", ["late", "errors"])
 @pytest.mark.parametrize("cause", ["other programs", "billing.file-sink", "compacted", NOT_ALLOWED])
+@pytest.mark.thorough
 def test_the_plan_says_why_a_topic_stays_as_it_is(topic, cause, monkeypatch):
     def refuse(admin, before):
         raise ClientError("refused", code=NOT_ALLOWED)
@@ -329,6 +340,7 @@ def test_the_plan_says_why_a_topic_stays_as_it_is(topic, cause, monkeypatch):
         assert keys_in(t, topic) == before
 
 
+@pytest.mark.thorough
 def test_a_sink_of_the_late_records_gets_no_record_twice():
     with late_and_failed(shop({"1"}, late_sink=ListSink())) as t:
         assert "sinks of the app use it" in remains(t, "late")
@@ -345,6 +357,7 @@ def test_a_sink_of_the_late_records_gets_no_record_twice():
         ({"min.compaction.lag.ms": str(28 * DAY_MS)}, {}, 0, "that you have set"),
     ],
 )
+@pytest.mark.thorough
 def test_a_changelog_keeps_a_lag_that_is_shorter_or_its_own(own, default, lag_days, text):
     with shop(()).test() as t:
         admin, topic = t._worker.admin, "shop-homes-changelog"
@@ -380,6 +393,7 @@ def copying(kind):
 
 
 @pytest.mark.parametrize("kind", ["plain", "partitioner", "sent", "other key", "keyed again"])
+@pytest.mark.thorough
 def test_a_reset_writes_only_the_keys_new_records_to_an_output(kind):
     app = copying(kind)
     with closing(WorkerSimulation(app, 0, faults=CALM)) as simulation:
