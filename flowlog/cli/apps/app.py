@@ -40,7 +40,6 @@ from flowlog.streams.control.commands.reset import (
     OwnTopics,
     ResetPlan,
     connector_notes,
-    erasure_warning,
     prepare_reset,
     survey_reset,
 )
@@ -272,8 +271,6 @@ def reset_command(
         " delete a topic that must match its table"
         + (f". Tables write to {', '.join(outputs)}" if outputs else "")
     )
-    if erased := erasure_warning(facts):
-        chosen.note(f"warning: {erased}. flowlog app rebuild does not write them")
     for note in connector_notes(plan, inventory.partition_counts):
         chosen.note(note)
     if topology:
@@ -285,8 +282,7 @@ def reset_command(
     in_sinks = " and their rows in sinks" if plan.cleared else ""
     effect = f"resetting {name} deletes its tables{in_sinks}, which are then recomputed"
     effect += f", and repeats the calls of {listed(calling)}" if calling else ""
-    warning = f"{effect}; {erased}" if erased else effect
-    if count := carry_out(reset, name, warning, yes=yes, dry_run=dry_run):
+    if count := carry_out(reset, name, effect, yes=yes, dry_run=dry_run):
         chosen.note(f"dropped {plural(count, 'dead letter')}: the app reads their records again")
     chosen.note(f"reset {name}; its next worker begins at {position}")
 
