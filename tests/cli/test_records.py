@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -294,6 +295,16 @@ def test_records_that_were_trimmed_before_they_were_read_are_an_error(
     assert ask("consume", topic, "-g", topic, "-e") == ""
     err = run("-b", flowlog_broker.bootstrap, "consume", topic, "--from", "1", "-e")[2]
     assert err.startswith(f"warning: {topic}-0 begins at offset")
+
+
+@pytest.mark.parametrize(("before", "warnings"), [("1", []), ("3", ["up to 2 of them"])])
+def test_a_trim_names_a_group_that_would_miss_records(
+    ask, run, topic, flowlog_broker, before, warnings
+):
+    ask("produce", topic, stdin="a\nb\nc\n")
+    ask("consume", topic, "-g", topic, "-n", "1")
+    _, _, err = run("-b", flowlog_broker.bootstrap, "topics", "trim", topic, "--before", before)
+    assert re.findall(f"warning: group {topic} has not read (.*)", err) == warnings
 
 
 def test_a_group_that_is_past_the_end_is_not_taken_for_caught_up(

@@ -83,7 +83,7 @@ def find_worker(
         why = f"the cluster cannot be asked for one ({error})"
     else:
         for worker in (worker for app in apps for worker in app.workers):
-            if worker.report and without_fingerprint(worker.address) == preferred:
+            if worker.report and worker.place == preferred:
                 return worker.address
         addresses = {
             app.app: worker.address
@@ -106,5 +106,7 @@ def find_worker(
         )
         if any(app.workers for app in apps):
             failure.try_command = ""
+        if not addresses and (user := cluster.settings.user) not in ("", "ANONYMOUS"):
+            why += f", or the ACLs hide it from {user}; flowlog acl grant-table allows a table"
     failure.hint = f"name a worker with --http HOST:PORT; {why}"
     raise failure

@@ -25,7 +25,6 @@ from flowlog.streams.activity.reading import find_apps, read_app, waiting_count
 from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerActivity
 from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.transports.direct.transport import admin_of
-from flowlog.web.port_keys import without_fingerprint
 
 from .app import commit_batch_notes, input_rows, refuse_unknown, resolve_app
 from .live import live_screen
@@ -236,7 +235,7 @@ def _document(activity: AppActivity, inputs: list[dict[str, Any]]) -> dict[str, 
         ],
         "workers": [_worker(worker) for worker in activity.workers],
         "tasks": [
-            {**msgspec.to_builtins(task), "worker": without_fingerprint(worker.address)}
+            {**msgspec.to_builtins(task), "worker": worker.place}
             for worker in activity.workers
             for task in (worker.report.tasks if worker.report else ())
         ],
@@ -296,7 +295,7 @@ def _worker(worker: WorkerActivity) -> dict[str, Any]:
     counts = "commits", "rollbacks", "rebalances"
     return {
         "member_id": worker.member_id,
-        "worker": without_fingerprint(worker.address) or worker.host,
+        "worker": worker.place,
         "status": worker.status,
         "problem": (report.network_problem or report.unready_reason) if report else worker.problem,
         "busy_share": worker.busy_share,

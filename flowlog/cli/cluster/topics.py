@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -14,6 +17,10 @@ from flowlog.cli.common.options import Options
 from flowlog.cli.common.output import Column, Row, emit, emit_document, table_section
 from flowlog.cli.common.text import plural
 from flowlog.errors import ConfigError, FlowlogError
+
+if TYPE_CHECKING:
+    from flowlog.client.cluster import Cluster
+    from flowlog.client.offsets import OffsetRange, Partition
 
 _LIKE_A_DATE: Final = re.compile(r"(19|20)\d\d(0[1-9]|1[0-2])[0-3]\d(\d\d){0,3}")
 
@@ -393,6 +400,8 @@ def trim_command(topic: str, position: str, numbers: tuple[int, ...], execute: b
         f"trimming {topic} before {position_in_words(target, now_ms=now_ms)} deletes "
         f"up to {count:,} of {plural(total, 'record')}{': all of them' if count == total > 0 else ''}"
     )
+    for group, unread_count in _unread_between(cluster, ranges, after).items():
+        chosen.note(f"warning: group {group} has not read up to {unread_count:,} of them")
     if execute:
         after = delete_records(cluster, before)
     rows = [
@@ -407,3 +416,18 @@ def trim_command(topic: str, position: str, numbers: tuple[int, ...], execute: b
     emit(chosen, MOVE_COLUMNS, rows)
     if not execute:
         chosen.note("nothing was changed; add --execute to drop these records")
+
+
+def _unread_between(
+    cluster: Cluster, ranges: Mapping[Partition, OffsetRange], starts: Mapping[Partition, int]
+) -> Counter[str]:
+    """How many of the offsets below these new starts each group has yet to read."""
+    from flowlog.client.groups import committed_offsets, list_groups
+
+    counts = Counter[str]()
+    for group in list_groups(cluster):
+        with suppress(FlowlogError):  # A group that cannot be read must not prevent the trim.
+            for part, offset in committed_offsets(cluster, group.group_id).items():
+                if part in starts:
+                    counts[group.group_id] += max(0, starts[part] - max(offset, ranges[part].start))
+    return +counts

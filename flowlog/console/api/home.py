@@ -201,14 +201,14 @@ def _of_workers(activity: AppActivity, now_ms: int) -> Iterator[Finding]:
             text = f"A worker of {app} cannot be reached"
             yield Finding("warning", text, worker.problem, "apps", app)
         elif worker.report and worker.report.unready_reason == STUCK:
-            detail = f"A call does not return. The log of {worker.address} has its line."
+            detail = f"A call does not return. The log of {worker.place} has its line."
             yield Finding("error", f"A worker of {app} is stuck", detail, "apps", app)
         for task in worker.report.tasks if worker.report else ():
             if task.wait_reason == "source":
                 detail = f"Their task waits for {task.waits_for}."
                 yield Finding("warning", f"Views of {app} wait for a source", detail, "apps", app)
     losses = {
-        kind: reporter.address
+        kind: reporter.place
         for reporter in activity.workers
         if reporter.report
         for kind in reporter.report.losses

@@ -8,6 +8,8 @@ from typing import Final, Literal
 
 from msgspec import Struct, structs
 
+from flowlog.web.port_keys import without_fingerprint
+
 from .connector_status import ConnectorStatus
 from .report import CallsReport, ErrorReport, Graph, StepReport, WorkerReport
 
@@ -36,6 +38,11 @@ class WorkerActivity(Struct, frozen=True):
     problem: str = ""
     report: WorkerReport | None = None
     busy_share: float | None = None
+
+    @property
+    def place(self) -> str:
+        """Its address as people read it, or its host if it has none."""
+        return without_fingerprint(self.address) or self.host
 
 
 class StepActivity(Struct, frozen=True):

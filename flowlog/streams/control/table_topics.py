@@ -113,7 +113,7 @@ def _lift(admin: Admin, topology: Topology, topic: str, limits: Mapping[str, str
         text = "%s, so rows may expire, and that is not corrected: %s. An administrator can correct it: %s"
         log.warning(text, risk, error, command)
     else:
-        text = "%s. It is altered with %s, and keeps all records; %s"
+        text = "%s. This worker has altered it with %s, so it keeps all records; %s"
         log.warning(text, risk, options, _compaction_advice(admin, topic))
 
 

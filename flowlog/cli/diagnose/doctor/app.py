@@ -181,8 +181,7 @@ def check_workers(activity: AppActivity, app: str, has_run: bool) -> Iterator[Fi
         yield Finding("workers", status, "no worker is running", hint, f"flowlog worker {app}")
     ready_count = 0
     for worker in activity.workers:
-        place = worker.address or worker.host
-        name = f"the worker at {place}" if place else "a worker"
+        name = f"the worker at {worker.place}" if worker.place else "a worker"
         if worker.report is None:
             status = "skipped" if worker.status == "unknown" else "warning"
             hint = {
@@ -214,12 +213,14 @@ def check_worker_versions(activity: AppActivity) -> Iterator[Finding]:
     """One finding for each worker that can be read. `check_workers` reports the others."""
     for worker in activity.workers:
         if (report := worker.report) and report.flowlog_version:
-            message = f"the worker at {worker.address} runs flowlog {report.flowlog_version}"
+            message = f"the worker at {worker.place} runs flowlog {report.flowlog_version}"
             yield Finding("worker-version", "ok", message)
 
 
 def obstacle_of(activity: AppActivity, before: AppActivity) -> str:
     """What holds records up, if more workers would not help; else ""."""
+    if not activity.workers:
+        return "no worker is running"
     for worker in activity.workers:
         if worker.report and worker.report.hanging_call:
             return worker.report.hanging_call

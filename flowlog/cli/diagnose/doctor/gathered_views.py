@@ -69,9 +69,7 @@ def check_views_task(
             * sum(busy_s.get(name, 0.0) for name in steps)
             / (sum(busy_s.values()) or 1)
         )
-        message = (
-            f"the gathered views take {share:.0%} of the time of the worker at {worker.address}"
-        )
+        message = f"the gathered views take {share:.0%} of the time of the worker at {worker.place}"
         if worker_share < BUSY_SHARE or share < VIEWS_SHARE or not _is_behind(activity, inputs):
             yield Finding("views", "ok", message)
             continue

@@ -34,7 +34,7 @@ def check_losses(activity: AppActivity) -> Iterator[Finding]:
     for worker in activity.workers:
         if worker.report:
             for kind in worker.report.losses:
-                hint = f"the log of the worker at {worker.address} has the details"
+                hint = f"the log of the worker at {worker.place} has the details"
                 yield Finding("losses", "warning", MEANINGS.get(kind, kind), hint)
 
 
