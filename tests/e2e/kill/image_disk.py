@@ -30,6 +30,8 @@ class ImageDisk:
         """Lose all that is not on the disk. Every later call on its files fails."""
         descriptor = os.open(self.path, os.O_RDONLY)
         try:
+            is_mounted = os.fstat(descriptor).st_dev != self._image.stat().st_dev
+            assert is_mounted, "the cut would hit the machine's own file system"
             fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
         finally:
             os.close(descriptor)
