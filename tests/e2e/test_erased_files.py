@@ -77,7 +77,7 @@ def topics_with(admin, folder, text):
     return found
 
 
-def test_the_brokers_files_lose_the_keys_values_and_keep_the_others(node, tmp_path):
+def test_the_brokers_files_lose_the_keys_values_and_keep_the_others(node, tmp_path, caplog):
     (file := tmp_path / "shop.py").write_text(CODE)
     shop = SimpleNamespace(**runpy.run_path(str(file)))
     grant = "-b", node.bootstrap, "acl", "grant-app", str(file), "--user", "shop"
@@ -113,3 +113,4 @@ def test_the_brokers_files_lose_the_keys_values_and_keep_the_others(node, tmp_pa
         [letter] = (one for one in store.read() if not one.is_settled)
         assert store.replay([letter], stretched(60))[0].state == "replayed"
         assert client.get(shop.homes, "bob") == ["Oak Street"]
+        assert "no such offset" not in caplog.text + worker.log(), "a trim is no loss"

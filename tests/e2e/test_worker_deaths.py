@@ -198,6 +198,8 @@ def test_rows_of_a_joined_table_outlast_a_short_stop_or_their_loss_is_logged(
     name = f"app-{uuid4().hex[:8]}"
     app, topic = fl.App(name, partitions=1), f"{name}-prices"
     config = {"segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+    if age_days:  # Only lags that the user sets let compaction remove what the app has not read.
+        config |= {"min.compaction.lag.ms": "0", "max.compaction.lag.ms": "1"}
     prices = app.table(app.topic(topic, value=int, config=config))
     app.join(app.topic(name, value=int), prices, name="cost")(lambda order, price: price)
     times_ms = count(SystemClock().now_ms() - 60_000 - age_days * 86_400_000, 10)
@@ -231,7 +233,7 @@ def test_rows_of_a_joined_table_outlast_a_short_stop_or_their_loss_is_logged(
     assert "keeps deletes" not in caplog.text, "old timestamps are no lag"
     cluster = Cluster(ClientSettings(bootstrap=bootstrap))
     found = {one.name: one.value for one in describe_settings(cluster, ResourceKind.TOPIC, topic)}
-    assert found["min.compaction.lag.ms"] == str(7 * 86_400_000)
+    assert found["min.compaction.lag.ms"] == str(0 if age_days else 7 * 86_400_000)
 
 
 @pytest.mark.parametrize("keeps_deletes", [True, False])
@@ -243,6 +245,7 @@ def test_a_table_whose_topic_is_compacted_while_the_app_is_down(
     name = f"app-{uuid4().hex[:8]}"
     app, topic = fl.App(name), f"{name}-orders"
     config = {"segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+    config["max.compaction.lag.ms"] = "1"  # It wins over the app's hold.
     config |= {} if keeps_deletes else {"delete.retention.ms": "1"}
     orders = app.table(app.topic(topic, value=str, partitions=1, config=config))
     orders.group_by(str.lower, name="by-customer", key=str).count(name="counts")

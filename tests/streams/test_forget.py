@@ -71,7 +71,7 @@ def test_groups_and_joins_follow_a_row_of_a_topic_table():
         with pytest.raises(FlowlogError, match="sizes is computed from the rows of cities"):
             t.forget("rome", tables=[sizes])
         plan = t.forget("ada", tables=[cities])
-        assert {x.name: x.action for x in plan if x.action != "remains"} == {
+        assert {x.name: x.action for x in plan if x.action not in ("remove", "remains")} == {
             "cities": "erase",
             "visited": "erase",
             "zones": "keep",

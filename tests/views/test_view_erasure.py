@@ -85,7 +85,11 @@ def test_a_view_of_tables_follows_them_and_is_one_line_of_the_plan():
     view = app.view("report", f"select * from ({REVENUE}) order by total desc limit 1")
     with app.test() as t:
         fill(t)
-        steps = [(one.action, one.name) for one in t.forget("o1") if one.action != "remains"]
+        steps = [
+            (one.action, one.name)
+            for one in t.forget("o1")
+            if one.action not in ("remove", "remains")
+        ]
         assert sorted(steps) == [("erase", "customers"), ("erase", "orders"), ("follow", "report")]
         assert (rows(view), holders(t, b"o1")) == ([("uk", 17)], set())
 

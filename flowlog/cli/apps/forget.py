@@ -61,8 +61,11 @@ def forget_command(
     warning = f"this erases the key {key!r} from {loaded.name} for good"
     letter_count = carry_out(command, loaded.name, warning, yes=yes, dry_run=dry_run)
     chosen.note(
-        f"erased {key!r}; derived tables and sinks get the deletes next. Dead letters dropped: {letter_count}"
+        f"erased {key!r}; derived tables and sinks get the deletes next. Open dead letters dropped: {letter_count}"
     )
+    for step in command.plan.steps:
+        if step.action == "remains" and step.kind in ("dead letters", "late records"):
+            chosen.note(f"warning: {step.name} may still have the key's records: {step.detail}")
 
 
 def _leave_to_next_run(duration_s: float) -> None:

@@ -80,4 +80,6 @@ class DirectPartitionReader:
         """After a jump back, a restore has rows that are gone, and an end that it may never reach."""
         if self._is_strict and jump.new_offset < jump.offset:
             raise ClientError(str(jump), code="OFFSET_OUT_OF_RANGE", retriable=True)
-        log.warning("%s; reading goes on at offset %d", jump, jump.new_offset)
+        # The owner of a strict reader finds deleted records itself, and knows whether they are a loss.
+        level = logging.DEBUG if self._is_strict else logging.WARNING
+        log.log(level, "%s; reading goes on at offset %d", jump, jump.new_offset)

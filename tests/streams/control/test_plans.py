@@ -508,6 +508,15 @@ def test_a_repartitioning_fences_workers_reports_its_records_and_may_be_repeated
         ({"cleanup.policy": "compact", "retention.ms": "5"}, False, "until you write a delete"),
         ({"cleanup.policy": "compact"}, True, "until compaction (no max"),
         (
+            {
+                "cleanup.policy": "compact",
+                "min.compaction.lag.ms": "86400000",
+                "max.compaction.lag.ms": "1",
+            },
+            True,
+            "until compaction (due within 1d; min.compaction.lag.ms delays it for 1d)",
+        ),
+        (
             {"cleanup.policy": "compact", "max.compaction.lag.ms": "1000"},
             True,
             "until compaction (due",

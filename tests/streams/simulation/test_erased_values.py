@@ -288,10 +288,8 @@ def test_only_a_last_header_marks_a_copy():
 # What the plan says
 
 
-def remains(t, topic):
-    return next(
-        one.detail for one in t.forget("ada") if (one.action, one.name) == ("remains", topic)
-    )
+def remains(t, topic, action="remains"):
+    return next(one.detail for one in t.forget("ada") if (one.action, one.name) == (action, topic))
 
 
 @contextmanager
@@ -314,7 +312,7 @@ def test_a_named_topic_that_only_the_app_writes_is_rewritten(topic):
         t._worker.admin.set_offsets("viewer", {Partition(topic, 0): 1}, {})
         t._worker.cluster.log(topic, 0).writers.add(EXPIRED_WRITER)
         for _ in range(2):
-            assert remains(t, topic).startswith("until this command ends")
+            assert remains(t, topic, "remove").startswith("the key's records")
         assert keys_in(t, topic) == [b"bob"]
 
 

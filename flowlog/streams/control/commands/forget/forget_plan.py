@@ -27,7 +27,7 @@ _BY_TIME: Final = "; only records with a later timestamp count as new"
 class ForgetStep(NamedTuple):
     """A line of the plan: what happens to a table or a sink, or where bytes remain and until when."""
 
-    action: Literal["erase", "follow", "skip", "keep", "remains"]
+    action: Literal["erase", "remove", "follow", "skip", "keep", "remains"]
     kind: str
     name: str
     detail: str

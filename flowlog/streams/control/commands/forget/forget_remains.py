@@ -28,8 +28,9 @@ from .forget_records import rewritable_topics
 _UNLIMITED_MS: Final = 2**62
 _WEEK_MS: Final = 7 * 86_400_000
 _REWRITTEN: Final = (
-    "until this command ends; where a partition has the key, its other records are written again"
+    "the key's records; where a partition has any, its other records are written again"
 )
+_MIN_LAG: Final = "min.compaction.lag.ms"
 _BY_HAND: Final = "until you delete them there"
 
 
@@ -53,7 +54,7 @@ def list_remains(
         grouped[kind, view or name, detail].append(name)
     for (kind, view, detail), names in grouped.items():
         shown = names[0] if len({*names}) == 1 else f"{topology.app}-{view}-*"
-        yield ForgetStep("remains", kind, shown, detail)
+        yield ForgetStep("remove" if detail == _REWRITTEN else "remains", kind, shown, detail)
     for topic in unused_topics:
         yield ForgetStep("remains", "removed step", topic, "until you delete the topic")
 
@@ -69,12 +70,11 @@ def kept_until(settings: Mapping[str, str], *, has_delete: bool) -> str:
     if "compact" in policy and not has_delete:
         limits.append("until you write a delete for the key, and the topic is compacted")
     elif "compact" in policy:
-        lag_ms = int(settings.get(MAX_LAG, _UNLIMITED_MS))
-        due = (
-            f"due within {to_text(lag_ms)}"
-            if lag_ms < _UNLIMITED_MS
-            else "no max.compaction.lag.ms is set"
-        )
+        least_ms = int(settings.get(_MIN_LAG, 0))
+        lag_ms = max(least_ms, int(settings.get(MAX_LAG, _UNLIMITED_MS)))
+        due = f"due within {to_text(lag_ms)}" if lag_ms < _UNLIMITED_MS else f"no {MAX_LAG} is set"
+        if least_ms:
+            due += f"; {_MIN_LAG} delays it for {to_text(least_ms)}"
         limits.append(f"until compaction ({due})")
     return ", or ".join(limits) or "without a time limit"
 
@@ -151,7 +151,7 @@ def _topics(
                 for topic in output_topics(node)
             )
     for sink in sinks:
-        detail = "only if the target keeps deleted rows, as files do"
+        detail = "only if the target keeps deleted rows, as Parquet files do"
         yield (
             "sink target",
             sink.name,
@@ -176,6 +176,12 @@ def _other_places(topology: Topology, request: Erasure) -> Iterator[tuple[str, s
             if source.info.on_every_worker
             else "a copied file, or a record that it reads again without a position,"
         )
+        if topology.dead_letter_topics:
+            yield (
+                "bad rows",
+                source.name,
+                "in their dead letters, which have no key to find them by",
+            )
         yield "source", source.name, f"{_BY_HAND}; {again} counts as new and brings the key back"
     for version in request.others:
         yield "kept version", version, "until it is deleted; a rollback erases the key there first"
