@@ -257,7 +257,8 @@ def test_a_table_whose_topic_is_compacted_while_the_app_is_down(
 
     def is_compacted() -> bool:
         send({"other": None})  # The newest segment is never compacted.
-        return b"ada" not in [message.value() for message in read_committed(bootstrap, topic)]
+        left = {message.offset() for message in read_committed(bootstrap, topic)}
+        return not left & {0, 1, 4}  # Ada's rows, and the first delete.
 
     with RunningWorker(app, bootstrap, tmp_path / "first") as running:
         send({"1": "ada", "2": "ada"})
@@ -282,6 +283,7 @@ def test_deletes_that_expire_while_a_running_app_lags_are_reported_but_not_in_a_
     name = f"app-{uuid4().hex[:8]}"
     topic, before = f"{name}-users", noted_losses()
     config = {"segment.ms": "1", "min.cleanable.dirty.ratio": "0", "delete.retention.ms": "500"}
+    config["max.compaction.lag.ms"] = "1"  # It wins over the app's hold.
 
     def users(app_name: str) -> fl.App:
         app = fl.App(app_name)
