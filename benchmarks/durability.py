@@ -179,7 +179,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--jobs", default=",".join(QUERIES), help="stream jobs, with commas")
     parser.add_argument("--events", type=int, default=1_000_000, help="of each stream job")
     parser.add_argument("--seconds", type=float, default=1.5, help="of each other turn")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--quick", action="store_true", help="seconds, to see that it runs")
     options = parser.parse_args(arguments)
     if options.quick:
