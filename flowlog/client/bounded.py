@@ -62,10 +62,13 @@ class LogAccess(Protocol):
     def stable_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
         """Where a reader of committed records stops."""
 
-    def open_reader(self, *, is_strict: bool = False, is_sparse: bool = False) -> PartitionReader:
+    def open_reader(
+        self, *, is_strict: bool = False, is_sparse: bool = False, logs_gaps: bool = True
+    ) -> PartitionReader:
         """`is_strict`: its `poll` raises errors that may pass, instead of logging them.
 
         `is_sparse`: it fetches little at a time, as it will seek often.
+        `logs_gaps`: false if the caller finds deleted records itself. librdkafka always logs them.
         """
 
 
@@ -207,7 +210,7 @@ class BoundedReader(ReadBounds):
 
     def _fetch(self, timeout_s: float, limit: int) -> Polled:
         reader = self._reader = self._reader or self._logs.open_reader(
-            is_strict=True, is_sparse=self._is_sparse
+            is_strict=True, is_sparse=self._is_sparse, logs_gaps=False
         )
         if not self._is_assigned:
             reader.assign({(p.topic, p.number): offsets.start for p, offsets in self.left.items()})

@@ -50,11 +50,20 @@ class ClusterLogs(LogAccess):
     def stable_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
         return last_stable_offsets(self._cluster, parts)
 
-    def open_reader(self, *, is_strict: bool = False, is_sparse: bool = False) -> PartitionReader:
-        kind = DirectPartitionReader if self.is_direct else KafkaPartitionReader
+    def open_reader(
+        self, *, is_strict: bool = False, is_sparse: bool = False, logs_gaps: bool = True
+    ) -> PartitionReader:
         pinned = self._cluster.wire.settings
         if is_sparse:
             pinned = replace(pinned, properties={**_SMALL_FETCHES, **pinned.properties})
-        if not self.is_direct:
-            check_bootstrap(pinned)
-        return kind(pinned, is_strict=is_strict, committed_only=self._committed_only)
+        if self.is_direct:
+            return DirectPartitionReader(
+                pinned,
+                is_strict=is_strict,
+                committed_only=self._committed_only,
+                logs_gaps=logs_gaps,
+            )
+        check_bootstrap(pinned)
+        return KafkaPartitionReader(
+            pinned, is_strict=is_strict, committed_only=self._committed_only
+        )

@@ -105,10 +105,10 @@ def test_a_broker_that_advertises_a_wrong_address_is_a_health_problem(tmp_path: 
 def test_a_broker_that_cannot_join_leaves_a_standalone_one_as_it_is(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path / "used", {"node.id": "2"}):
         pass
-    with BrokerProcess(tmp_path / "1", {"node.id": "1", "durability": "fsync"}) as first:
-        fitting = {"node.id": "2", "durability": "fsync", JOIN: first.bootstrap}
+    with BrokerProcess(tmp_path / "1", {"node.id": "1", "durability": "replicated"}) as first:
+        fitting = {"node.id": "2", "durability": "replicated", JOIN: first.bootstrap}
         for folder, settings, error in (
-            ("new", {"node.id": "2", JOIN: first.bootstrap}, "runs with -X durability=fsync"),
+            ("new", {"node.id": "2", JOIN: first.bootstrap}, "runs with -X durability=replicated"),
             ("new", {**fitting, "node.id": "1"}, "has node id 1, too"),
             ("new", {**fitting, "cluster.id": "A" * 22}, "has cluster.id="),
             ("used", fitting, "was used before"),

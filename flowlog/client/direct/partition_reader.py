@@ -23,10 +23,16 @@ class DirectPartitionReader:
     """
 
     def __init__(
-        self, settings: ClientSettings, *, is_strict: bool, committed_only: bool = True
+        self,
+        settings: ClientSettings,
+        *,
+        is_strict: bool,
+        committed_only: bool = True,
+        logs_gaps: bool = True,
     ) -> None:
         self._fetcher = Fetcher(settings, reset=BEGINNING, committed_only=committed_only)
         self._is_strict = is_strict
+        self._logs_gaps = logs_gaps
         self._failure: ClientError | None = None
         """To raise once the records before it are delivered."""
 
@@ -80,6 +86,5 @@ class DirectPartitionReader:
         """After a jump back, a restore has rows that are gone, and an end that it may never reach."""
         if self._is_strict and jump.new_offset < jump.offset:
             raise ClientError(str(jump), code="OFFSET_OUT_OF_RANGE", retriable=True)
-        # The owner of a strict reader finds deleted records itself, and knows whether they are a loss.
-        level = logging.DEBUG if self._is_strict else logging.WARNING
-        log.log(level, "%s; reading goes on at offset %d", jump, jump.new_offset)
+        if self._logs_gaps:
+            log.warning("%s; reading goes on at offset %d", jump, jump.new_offset)

@@ -139,7 +139,7 @@ class NetworkAdmin(MemoryAdmin):
         self._ask(group)
         return super().commits(group, parts, **options)
 
-    def open_reader(self, *, is_strict=False, is_sparse=False):
+    def open_reader(self, *, is_strict=False, is_sparse=False, logs_gaps=True):
         return NetworkReader(self._transport)
 
 

@@ -129,7 +129,9 @@ class MemoryAdmin(Admin):
     def stable_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
         return {part: self._cluster.log(part.topic, part.number).stable_offset for part in parts}
 
-    def open_reader(self, *, is_strict: bool = False, is_sparse: bool = False) -> MemoryReader:
+    def open_reader(
+        self, *, is_strict: bool = False, is_sparse: bool = False, logs_gaps: bool = True
+    ) -> MemoryReader:
         return MemoryReader(self._cluster, self._machine)
 
     def offsets_at(self, parts: Collection[Partition], time_ms: int) -> dict[Partition, int]:
