@@ -86,7 +86,7 @@ class Scene:
         self._server: Any = broker._server
         self._small_produces = SmallProduces()
         self.partition = self._server._services.partitions.find(TOPIC, 0)
-        self.partition.append(BATCH, now_ms=1)
+        self.partition.append(BATCH, now_ms=self._server._services.clock.now_ms())
 
     def send(self, *pieces: bytes) -> Socket:
         socket = Socket()

@@ -342,7 +342,9 @@ async def test_compaction_stops_at_the_committed_offset_until_the_longest_lag_ha
     assert await site.offsets_after_compaction("rates") == [0, 1, 2, 3]
     await site.commit("rates", 2)
     assert await site.offsets_after_compaction("rates") == [1, 2, 3]
-    site.node.partitions.find("rates", 0).append(BATCH, now_ms=site.clock.now_ms())
+    partition = site.node.partitions.find("rates", 0)
+    partition.append(BATCH, now_ms=site.clock.now_ms())
+    await partition.wait_committed(5)
     assert not await alter(site.client, TOPIC, "rates", "max.compaction.lag.ms", str(9 * DAY_MS))
     assert await site.offsets_after_compaction("rates") == [1, 2, 3, 4]
     site.pass_days(2)
