@@ -46,7 +46,8 @@ def test_only_what_takes_turns_has_a_deadline_and_a_slow_machine_has_time_for_so
     done, ran = run_ci(tmp_path, test=f"echo {60 * spent} >> clock")
     assert done.returncode == 0, done.stdout
     assert ran[0] == "test"
-    assert {line.split()[0] for line in ran} == set(SCRIPTS)
+    left_out = UNCUT if spent > MINUTES else ()
+    assert {line.split()[0] for line in ran} == set(SCRIPTS) - set(left_out)
     always, *in_turns = (line for line in ran if line.startswith("test-servers"))
     assert always.endswith("and always --cases=first")
     first, further, slow = (int(line.partition("--deadline=")[2]) for line in in_turns)

@@ -248,13 +248,6 @@ class Producer:
         """Wait until all batches are acknowledged; see `wait`."""
         return self.wait(lambda: not self._queues, give_up)
 
-    def has_sent_all(self) -> bool:
-        """Whether all batches have left for their leaders, and none has failed before."""
-        return all(flight.pending.sent_s < inf for flight in self._flights) and all(
-            queue.sent_count == len(queue.batches) and queue.error is None
-            for queue in self._queues.values()
-        )
-
     def complete(self, call: Call, give_up: GiveUp) -> Any:
         """The response to a call; None if `give_up` ends the wait. Raises `ClientError`."""
         response = None

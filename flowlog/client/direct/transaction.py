@@ -13,6 +13,7 @@ way. After an EndTxn of version 1, they could land in the next transaction.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from math import inf
 from typing import Any
 
 from kio.schema.errors import ErrorCode
@@ -72,6 +73,7 @@ class TransactionalProducer(Producer):
         self._adding: list[TopicPart] = []
         self._has_strays = False
         """Whether a request of this transaction that was repeated may still arrive."""
+        self._was_coordinator_busy = False
 
     @property
     def is_initialized(self) -> bool:
@@ -92,6 +94,19 @@ class TransactionalProducer(Producer):
         self._take_id(response.producer_id, response.producer_epoch)
         self._forget_transaction()
         return True
+
+    def is_ready_for_offsets(self) -> bool:
+        """Whether the offsets may follow the batches. If they do so at once, both are synced together.
+
+        Apache Kafka's coordinator refuses a second request while it adds a partition, and the retry
+        takes longer than waiting for the batches.
+        """
+        if self.protocol_version < 2 or self._was_coordinator_busy:
+            return not self._queues
+        return all(flight.pending.sent_s < inf for flight in self._flights) and all(
+            queue.sent_count == len(queue.batches) and queue.error is None
+            for queue in self._queues.values()
+        )
 
     def send_offsets(self, offsets: Offsets, member: Membership, give_up: GiveUp) -> bool:
         """Add offsets to the transaction. Returns and raises as `initialize`; it may be repeated."""
@@ -123,7 +138,10 @@ class TransactionalProducer(Producer):
         versions = (5, 5) if self.protocol_version >= 2 else (3, 4)  # 3 has the member (KIP-447).
         check = commit_check(group, self._permission)
         call = Call(self.brokers, CoordinatorOf(GROUP, group), request, versions, check)
-        return self._complete_within(call, give_up)
+        is_added = self._complete_within(call, give_up)
+        if call.error is not None and call.error.code == "CONCURRENT_TRANSACTIONS":
+            self._was_coordinator_busy = True
+        return is_added
 
     def commit(self, give_up: GiveUp) -> bool:
         """Flush and commit. Returns False if `give_up` ends the wait; the outcome is then unknown.

@@ -518,9 +518,8 @@ class DirectTransactionalSender(DirectSender):
         return time.monotonic() + self._linger_s
 
     def _finish(self, offsets: Offsets, member: Any, give_up: GiveUp) -> bool:
-        """The offsets follow the last rows at once, so that the brokers sync both at the same time."""
         producer = self._producer
-        if not producer.wait(producer.has_sent_all, give_up):
+        if not producer.wait(producer.is_ready_for_offsets, give_up):
             return False
         try:
             if offsets and not self._commit_offsets(offsets, member, give_up):
