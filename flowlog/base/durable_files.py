@@ -64,7 +64,7 @@ def replacing(path: Path, mode: int = 0o666) -> Iterator[IO[bytes]]:
     """
     draft = path.with_name(DRAFTS.replace("*", os.urandom(4).hex()))
     try:
-        file = open(draft, "xb", opener=lambda name, flags: os.open(name, flags, mode))  # noqa: SIM115
+        file = open(draft, "xb", opener=lambda name, flags: os.open(name, flags, mode))  # noqa: SIM115 - closed below
     except OSError as error:
         raise OSError(error.errno, error.strerror, str(path)) from None
     try:

@@ -22,7 +22,7 @@ from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.segment_policy import NOT_HELD
 
 type Replica = Partition | Followed
-"""It has its topic's name from the metadata. A log may have lost its own in a power cut."""
+"""A local replica, which has its topic's name from the metadata. A log may have lost its own in a power cut."""
 type ReplicasByGroup = Mapping[str, Sequence[Replica]]
 type Committed = dict[tuple[str, PartitionLog], int]
 """Offsets by group and log. One is missing if there is none, or its coordinator did not answer."""

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 OFFSET_FETCH: Final = 9
 VERSION: Final = 10
-"""It names topics by id, so an offset in an earlier topic of the same name does not count."""
+"""This version names topics by id, so an offset in an earlier topic of the same name does not count."""
 TIMEOUT_S: Final = 3.0
 
 logger = logging.getLogger(__name__)

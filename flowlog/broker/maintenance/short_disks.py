@@ -118,7 +118,7 @@ class ShortDisks:
         kept = await self._all_kept(path, held)
         # A follower also has records that were read, until its leader's next check.
         kept.sort(
-            key=lambda one: (bool(held.groups_before(one.replica, one.end_offset)), one.time_ms)
+            key=lambda old: (bool(held.groups_before(old.replica, old.end_offset)), old.time_ms)
         )
         released = await self._release_first(kept, missing_bytes - freed_bytes)
         for last in released:
@@ -127,7 +127,7 @@ class ShortDisks:
 
     def _replicas(self, path: str) -> list[Replica]:
         replicas = self._node.partitions.local_replicas()
-        return [one for one in replicas if one.log.environment.health.directory == path]
+        return [replica for replica in replicas if replica.log.environment.health.directory == path]
 
     def _apply_retention(self, replica: Replica, held_from: int) -> int:
         """Return the bytes that were deleted."""
@@ -191,13 +191,13 @@ class ShortDisks:
         """Release these in order until enough is free; return the last of each log and kind."""
         released: dict[tuple[PartitionLog, bool], _Kept] = {}
         failed: set[PartitionLog] = set()
-        for one in kept:
-            log = one.replica.log
+        for records in kept:
+            log = records.replica.log
             if missing_bytes <= 0:
                 break
-            if log not in failed and not log.is_closed and await self._release(one):
-                released[log, one.waits_for_compaction] = one
-                missing_bytes -= one.size_bytes
+            if log not in failed and not log.is_closed and await self._release(records):
+                released[log, records.waits_for_compaction] = records
+                missing_bytes -= records.size_bytes
             else:
                 failed.add(log)
             await checkpoint()  # requests go first
