@@ -251,9 +251,14 @@ class ClusterWorld(World):
 
     @staticmethod
     def values(partition: Partition, start: int, end: int) -> list[bytes]:
-        """The records of some offsets."""
-        data = partition.log.reader.read(start, end_offset=end, max_bytes=10**9)
-        return [bytes(batch.encoded) for batch in iter_batches(data)]
+        """The records of some offsets. A read ends with its segment."""
+        found: list[bytes] = []
+        reader = partition.log.reader
+        while start < end and (data := reader.read(start, end_offset=end, max_bytes=10**9)):
+            for batch in iter_batches(data):
+                found.append(bytes(batch.encoded))
+                start = batch.next_offset
+        return found
 
     # A story
 
