@@ -153,7 +153,7 @@ def test_without_fsync_a_power_cut_of_all_brokers_takes_records_and_no_topic(
     tmp_path: Path,
 ) -> None:
     """The negative control for power cuts."""
-    brokers = KillableCluster(tmp_path, 0, faults=["all-lose-power"])
+    brokers = KillableCluster(tmp_path, 0, {"durability": "replicated"}, faults=["all-lose-power"])
     try:
         brokers.start()
         brokers.scene.wait_for_writes()
@@ -176,7 +176,10 @@ def test_a_power_cut_of_one_broker_takes_records_that_have_no_other_replica(
 ) -> None:
     """The negative control for `one-loses-power`. Each broker leads a partition."""
     brokers = KillableCluster(
-        tmp_path, 0, {"default.replication.factor": str(replica_count)}, faults=[fault]
+        tmp_path,
+        0,
+        {"default.replication.factor": str(replica_count), "durability": "replicated"},
+        faults=[fault],
     )
     try:
         brokers.start()

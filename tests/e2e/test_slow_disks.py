@@ -96,7 +96,8 @@ def test_a_slow_metadata_write_succeeds_without_an_election(tmp_path: Path) -> N
         name="slow", num_partitions=3, replication_factor=3, assignments=(), configs=()
     )
     request = m.CreateTopicsRequest(topics=(topic,), timeout_ms=30_000)
-    with cluster(tmp_path, sync_s=7) as brokers:  # Longer than a session, and than `RESEND_S`.
+    # Longer than a session, and than `RESEND_S`. Only the metadata is synced, so writes stay fast.
+    with cluster(tmp_path, sync_s=7, durability="replicated") as brokers:
         scene = brokers.scene
         controller = scene.choose_controller()
         before = scene.admin(ClusterAdmin.quorum).epoch, scene.leader_epochs()

@@ -28,7 +28,7 @@ LIGHT_LOAD: Final = {
     "is_light": True,
     "workers": (*TRANSACTORS, WatermarkReader, Deleter),
 }
-PROPERTIES: Final = {"all-lose-power": {"durability": "fsync"}}
+PROPERTIES: Final = {"one-loses-power": {"durability": "replicated"}}
 RESULT: Final = "result.json"
 STALLED_S: Final = 240.0
 SLOW_S: Final = 15.0
