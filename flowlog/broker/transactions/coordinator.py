@@ -14,8 +14,9 @@ record, and sends the markers again. A read_committed consumer gets a partition'
 the marker. If the transaction times out while it is Ongoing, or a new producer initializes "pay",
 the coordinator writes PrepareAbort with a higher epoch, which fences the old producer.
 
-A single broker syncs twice in a row for such a commit: the records of all partitions at once, and
-then PrepareCommit. If a power cut loses Ongoing, the next start aborts the transaction
+With transaction version 2, a single broker with one data folder syncs twice in a row for a commit:
+the records of all partitions at once, and then PrepareCommit.
+If a power cut loses Ongoing, the next start aborts the transaction
 (`coordinators/open_transactions.py`). If it loses a marker or CompleteCommit, the markers are sent again.
 
 With transaction version 2 (KIP-890), `admit` adds the partitions, and each EndTxn raises the epoch.

@@ -36,7 +36,10 @@ _UNLIMITED_MS: Final = (2**63 - 1) // 1_000_000
 """The longest duration of Redpanda, 292 years. A limit of that length counts as none."""
 MAX_LAG: Final = "max.compaction.lag.ms"
 _ERASED_WITHIN_MS: Final = 5 * 86_400_000
-"""It leaves the brokers two days of the promised week. Each such period costs a whole compaction."""
+"""The longest compaction lag after an erasure. The brokers have two more days of the promised week.
+
+Each such period costs a whole compaction.
+"""
 
 
 def own_settings(topology: Topology) -> dict[str, dict[str, str]]:

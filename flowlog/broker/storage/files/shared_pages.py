@@ -16,6 +16,8 @@ from contextlib import ExitStack, suppress
 from functools import cache
 from typing import Final
 
+from flowlog.base.durable_files import sync
+
 from .file_system import COPY_CHUNK_BYTES, TEMPORARY_SUFFIX
 
 SENT_ATTRIBUTE: Final = "user.flowlog.sent"
@@ -58,13 +60,13 @@ def unshare(fd: int, position: int) -> None:
             copied_bytes = 0
             while chunk := os.pread(fd, COPY_CHUNK_BYTES, copied_bytes):
                 copied_bytes += os.write(copy, chunk)
-            os.fsync(copy)
+            sync(copy)
             os.rename(temporary, path)
         except OSError:
             os.remove(temporary)
             raise
         os.dup2(copy, fd, inheritable=False)
-        os.fsync(directory)
+        sync(directory)
 
 
 def _sent_end(fd: int) -> int:

@@ -107,7 +107,7 @@ def named_topics(topology: Topology) -> set[str]:
 
 
 def rewritten_topics(topology: Topology) -> set[str]:
-    """Those that have only dead letters or late records."""
+    """The topics that have only dead letters or late records."""
     from flowlog.streams.topology.upkeep.key_lineage import late_writers, topics_in_use
 
     return {*topology.dead_letter_topics, *late_writers(topology)} - topics_in_use(topology)

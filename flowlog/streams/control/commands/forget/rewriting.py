@@ -42,7 +42,7 @@ def records_of(admin: Admin, parts: Collection[Partition]) -> Iterator[ReceivedR
 
 
 def partitions_to_rewrite(admin: Admin, topic: str, edit: Edit) -> set[Partition]:
-    """Those in which the edit changes a record."""
+    """The partitions in which the edit changes a record."""
     return {
         Partition(topic, record.partition)
         for record in records_of(admin, admin.partitions([topic]))
